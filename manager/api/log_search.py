@@ -76,6 +76,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         subject = _resolve(self._store.view(), request.ref, request.stack)
         query, started_at = _to_query(request), self._clock.now()
         follow = request.follow and not 0 < request.until < started_at
+        # COMPAT(0.10.0): only the client of 0.8.0 reads `has_context`.
         yield pb.SearchLogsResponse(has_context=True)  # tells the client that it has reached the leader
         with ExitStack() as trackers:
             with ExitStack() as open_requests:

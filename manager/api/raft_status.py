@@ -8,8 +8,6 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final, Protocol
 
-import structlog
-
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.failed_loops import LoopFailures
@@ -20,8 +18,6 @@ from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import find_cluster
 from swarmpy.model.node import Node
 from swarmpy.model.upgrade import UPGRADE_ID
-
-log = structlog.get_logger()
 
 LEADER_QUERY_TIMEOUT_S: Final = 2.0
 

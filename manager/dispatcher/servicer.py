@@ -9,7 +9,6 @@ from typing import Any, Final, NoReturn, Protocol, TypeAlias
 
 import grpc.aio
 import msgspec
-import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
@@ -39,8 +38,6 @@ from swarmpy.model.task import TaskStatus, sanitize_text
 from swarmpy.model.upgrade_path import old_joiner_message
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
-
-log = structlog.get_logger()
 
 PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0
@@ -248,7 +245,7 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             cluster_id=name.cluster_id,
             managers=self._dispatcher.managers(),
             data_path_port=self._dispatcher.spec.data_path_port,
-            acks_heartbeats=True,
+            acks_heartbeats=True,  # COMPAT(0.10.0): workers of 0.8.0 read it
             is_relayed=session.is_relayed,
         )
         return pb.ManagerMessage(welcome=welcome)

@@ -9,7 +9,6 @@ from functools import cached_property, partial
 from typing import Final, NamedTuple
 
 import msgspec
-import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.manager.policy.quotes import QuoteMasker
@@ -21,8 +20,6 @@ from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model.failures import record_status
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task, TaskStatus
-
-log = structlog.get_logger()
 
 MAX_QUEUED_BYTES: Final = 32 << 20
 """The size limit of the queue of task status reports. When it is full, each worker's next batch waits outside it."""

@@ -126,15 +126,11 @@ class NodeClient:
         response: node_pb2.RebootResponse = await self._call(self._stub(node_pb2, "Machine").Reboot, request)
         return response.refusal
 
-    async def find_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> frozenset[str]:
-        """Return the paths that exist on the node.
+    async def examine_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> FoundPaths:
+        """Return the paths that exist on the node, and what they are.
 
         This call is for managers, and is not a stable API. Use `HostPaths.locate`.
         """
-        return (await self.examine_paths(paths, timeout_s=timeout_s)).found
-
-    async def examine_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> FoundPaths:
-        """Return the paths that exist on the node, and what they are. Like `find_paths`, this call is for managers."""
         from swarmpy.api.v1 import host_paths_pb2
 
         request = host_paths_pb2.FindPathsRequest(paths=paths)

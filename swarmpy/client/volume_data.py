@@ -5,24 +5,15 @@ Only `Transfers` and the leader use these calls; they are not a stable API.
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
-from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Final, NoReturn
-
-import grpc
-import grpc.aio
+from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.client.rsync_pass import RsyncPass
-from swarmpy.errors import Code, SwarmError
-from swarmpy.model.copy_check import CopyCheck
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
-from swarmpy.rpc.status import to_error
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.transfers_pb2_grpc import VolumeDataAsyncStub  # exists only in the type stubs
@@ -48,29 +39,6 @@ class VolumeData:
                 fill(image.auth, version.pull_auth)
         await self._call(self._stub.Prepare, request, _SLOW_TIMEOUT_S)
 
-    async def copy_to(
-        self, receiver: VolumeData, transfer: VolumeTransfer, volume: str, changed_since: float, *, is_final: bool
-    ) -> float:
-        """Run one rsync pass from this node to another, and return the `changed_since` for the next pass."""
-        with self._open_pass(receiver) as rsync:
-            return await rsync.copy(transfer, volume, changed_since, is_final=is_final)
-
-    async def check_copy(
-        self, receiver: VolumeData, transfer: VolumeTransfer, volume: str, checked_since: float, *, is_final: bool
-    ) -> CopyCheck:
-        """Compare the copy on another node with this node's volume. The next pass repairs the files that differ."""
-        with self._open_pass(receiver) as rsync:
-            return await rsync.check(transfer, volume, checked_since, is_final=is_final)
-
-    @contextlib.contextmanager
-    def _open_pass(self, receiver: VolumeData) -> Iterator[RsyncPass]:
-        sending, receiving = self._stub.Send(), receiver._stub.Receive()
-        try:
-            yield RsyncPass(_StubCall(sending), _StubCall(receiving))
-        finally:
-            sending.cancel()
-            receiving.cancel()
-
     async def swap(self, transfer: VolumeTransfer) -> Sequence[str]:
         return list((await self._call(self._stub.Swap, _volumes(transfer), _SLOW_TIMEOUT_S)).kept)
 
@@ -94,32 +62,3 @@ class VolumeData:
 
 def _volumes(transfer: VolumeTransfer) -> pb.TransferVolumes:
     return pb.TransferVolumes(transfer_id=transfer.id, names=transfer.volumes)
-
-
-class _StubCall:
-    """An adapter that gives a call of the generated gRPC stub the `RawCall` interface."""
-
-    def __init__(self, call: Any) -> None:
-        self._call = call
-
-    async def write(self, request: bytes | None) -> None:
-        with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call ended; `read` reports why
-            if request is None:
-                await self._call.done_writing()
-            else:
-                await self._call.write(pb.RsyncMessage.FromString(request))
-
-    async def read(self) -> bytes | None:
-        try:
-            response = await self._call.read()
-        except grpc.RpcError as error:
-            cause = to_error(error)
-            if cause.code is Code.INTERNAL:  # the call ended during a write, so gRPC lost its real status
-                cause = SwarmError(Code.UNAVAILABLE, "a node ended the copy: check its connection and its free space")
-            raise cause from error
-        return None if response is grpc.aio.EOF else bytes(response.SerializeToString())
-
-    async def raise_when_lost(self) -> NoReturn:
-        """Wait forever, since `read` reports every failure."""
-        while True:
-            await asyncio.Event().wait()

@@ -165,10 +165,6 @@ class SupervisorClient:
         """Send a copy of a bound socket back to a restarted supervisor; the caller keeps `sock`."""
         self.call("give", given=sock, **_binding_fields(transport, address, port))
 
-    def set_role(self, *, manager: bool) -> None:
-        """Set whether this node runs a manager process."""
-        self.call("set_role", manager=manager)
-
     def restart(self, process: str) -> None:
         """Restart one of taskhost, dataplane, worker, manager, containerd, haproxy."""
         self.call("restart", process=process)
@@ -176,11 +172,6 @@ class SupervisorClient:
     def shutdown(self, *, tasks: bool) -> None:
         """Stop the node; returns as soon as the shutdown has started."""
         self.call("shutdown", tasks=tasks)
-
-    def exits(self, pids: list[int] | None = None) -> list[Response]:
-        """Return the exit records of orphaned tasks: pid, start_time, status (wait status), at (Unix time)."""
-        exits: list[Response] = self.call("exits", pids=pids)["exits"]
-        return exits
 
     def close(self) -> None:
         self._sock.close()
@@ -250,15 +241,6 @@ class AsyncSupervisorClient:
         with contextlib.closing(client), contextlib.suppress(SwarmError):
             if (await client.status())["pid"] == pid and client._sock is not None:
                 await wait_ready(client._sock, write=False)  # the supervisor sends nothing more, so this is the EOF
-
-    async def set_role(self, *, manager: bool) -> None:
-        """Set whether this node runs a manager process."""
-        await self.call("set_role", manager=manager)
-
-    async def exits(self, pids: list[int] | None = None) -> list[Response]:
-        """Return the exit records of orphaned tasks: pid, start_time, status (wait status), at (Unix time)."""
-        exits: list[Response] = (await self.call("exits", pids=pids))["exits"]
-        return exits
 
     def close(self) -> None:
         if self._sock:

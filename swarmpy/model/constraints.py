@@ -53,11 +53,6 @@ class Constraint:
     pattern: Wildcards | None = None
     networks: tuple[ipaddress.IPv4Network | ipaddress.IPv6Network, ...] = ()
 
-    @property
-    def is_of_swarm(self) -> bool:
-        """Whether Docker Swarm and earlier swarmpy releases would interpret the constraint the same way."""
-        return self.pattern is None and self.sign not in _NUMERIC_OPERATORS and self.key != SERVICE
-
     def holds(self, text: str) -> bool:
         """Return whether `text` matches the constraint's value, ignoring the operator.
 

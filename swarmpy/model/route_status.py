@@ -71,15 +71,6 @@ class RouteStatus(Model, frozen=True):
             if certificate.problem or certificate.state != CertificateState.VALID
         )
 
-    @property
-    def worst_certificate(self) -> CertificateStatus | None:
-        """The certificate that most needs attention: one that is not valid, or else the next to expire."""
-        return min(
-            self.certificates,
-            key=lambda status: (status.state == CertificateState.VALID, status.expires_at),
-            default=None,
-        )
-
 
 class EdgeNodeStatus(Model, frozen=True):
     """A node that is meant to serve routes. `is_current` is whether it has applied the latest routes.

@@ -54,9 +54,7 @@ class DeployAction(enum.Enum):
 class DeployStep:
     """One deploy step. `service` is the current state, and `spec` the desired state.
 
-    `reason` explains a retry, why a port or route is given up, or why an unchanged service is down. `frees_routes`
-    marks a step that gives up routes. The managers can apply such a step together with the next service's step.
-    `frees_data` marks a removal whose tasks must have stopped before the next step starts.
+    `reason` explains a retry, why a port or route is given up, or why an unchanged service is down.
     """
 
     action: DeployAction
@@ -64,8 +62,6 @@ class DeployStep:
     service: Service | None = None
     spec: ServiceSpec | None = None
     reason: str = ""
-    frees_routes: bool = False
-    frees_data: bool = False
 
 
 def plan_deploy(
@@ -96,7 +92,7 @@ def plan_deploy(
         takers = [number for number, step in enumerate(steps) if step.spec and _takes_route(step.spec, service)]
         created = (step.spec for step in steps if step.action is DeployAction.CREATE and step.spec is not None)
         frees_data = any(takes_data(spec, service.spec) for spec in created)
-        removal = DeployStep(DeployAction.REMOVE, service.name, service, frees_data=frees_data)
+        removal = DeployStep(DeployAction.REMOVE, service.name, service)
         steps.insert(takers[-1] + 1 if takers and not frees_data else 0, removal)
     return list(_with_freed_ports(steps))
 
@@ -241,7 +237,7 @@ def _with_freed_ports(steps: Sequence[DeployStep]) -> Iterator[DeployStep]:
             if (spec := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
                 holders[name] = msgspec.structs.replace(holder, spec=spec)
                 reason = f"a route conflicts with {step.name}"
-                yield DeployStep(DeployAction.FREE_PORTS, name, holder, spec, reason, frees_routes=True)
+                yield DeployStep(DeployAction.FREE_PORTS, name, holder, spec, reason)
         yield step
 
 

@@ -26,7 +26,6 @@ from swarmpy.stack.files.tree import YamlNode, describe_type
 from swarmpy.stack.files.yaml_errors import QUOTE_HINT
 from swarmpy.stack.pull_policy import PullPolicy, parse_pull_policy
 
-T = TypeVar("T")
 E = TypeVar("E", bound=enum.IntEnum)
 
 STARTED: Final = "service_started"

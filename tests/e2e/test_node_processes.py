@@ -103,12 +103,12 @@ def test_an_exit_while_the_task_host_is_dead_is_kept(node: NodeProcess) -> None:
     row = node.wait_for_exit("seven")
     assert (row["status"], row["lost"]) == (7 << 8, False)
     with node.supervisor() as client:
-        assert [exit_["status"] for exit_ in client.exits([pid])] == [7 << 8]
+        assert [exit_["status"] for exit_ in client.call("exits", pids=[pid])["exits"]] == [7 << 8]
     # The supervisor's own death does not make it forget.
     node.kill("supervisor")
     node.start()
     with node.supervisor() as client:
-        assert [exit_["status"] for exit_ in client.exits([pid])] == [7 << 8]
+        assert [exit_["status"] for exit_ in client.call("exits", pids=[pid])["exits"]] == [7 << 8]
 
 
 def test_exit_while_both_are_dead_is_recorded_or_marked_lost(node: NodeProcess) -> None:
@@ -245,10 +245,10 @@ def test_crashing_child_is_restarted_repeatedly() -> None:
 def test_the_role_starts_and_stops_the_manager(node: NodeProcess) -> None:
     assert node.process("manager")["state"] == "stopped"
     with node.supervisor() as client:
-        client.set_role(manager=True)
+        client.call("set_role", manager=True)
         blocking_until(lambda: node.process("manager")["state"] == "running")
         assert json.loads((node.state / "node.json").read_text())["manager"] is True
-        client.set_role(manager=False)
+        client.call("set_role", manager=False)
         blocking_until(lambda: node.process("manager")["state"] == "stopped")
 
 

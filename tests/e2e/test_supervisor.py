@@ -157,8 +157,8 @@ async def test_the_asyncio_client(node: NodeProcess) -> None:
     await client.unbind("tcp", LOCAL, port)
     with pytest.raises(SwarmError, match="unknown supervisor operation"):
         await client.call("dance")
-    assert await client.exits() == []
-    await client.set_role(manager=True)
+    assert (await client.call("exits"))["exits"] == []
+    await client.call("set_role", manager=True)
     sock.close()
     client.close()
 

@@ -7,22 +7,25 @@ import mmap
 import os
 import tempfile
 import time
-from collections.abc import AsyncIterator, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
+from typing import Any, NoReturn
 
 import grpc.aio
 import pytest
 
+from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
-from swarmpy.client.call import Caller
-from swarmpy.client.volume_data import VolumeData
+from swarmpy.api.v1.transfers_pb2_grpc import VolumeDataStub
+from swarmpy.client.rsync_pass import RsyncPass
 from swarmpy.clock import SystemClock
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.model.copy_check import CopyCheck
 from swarmpy.model.volume_transfer import VolumeTransfer
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
+from swarmpy.rpc.status import to_error
 from swarmpy.worker.volume.peers import SenderDialer
 from swarmpy.worker.volume.programs import RsyncReceiver, rsync_version
 from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer
@@ -46,10 +49,39 @@ class NoMarginClock(SystemClock):
         return time.time() + 1
 
 
+class StubCall:
+    """An adapter that gives a call of the generated gRPC stub the `RawCall` interface."""
+
+    def __init__(self, call: Any) -> None:
+        self._call = call
+
+    async def write(self, request: bytes | None) -> None:
+        with suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call ended; `read` reports why
+            if request is None:
+                await self._call.done_writing()
+            else:
+                await self._call.write(pb.RsyncMessage.FromString(request))
+
+    async def read(self) -> bytes | None:
+        try:
+            response = await self._call.read()
+        except grpc.RpcError as error:
+            cause = to_error(error)
+            if cause.code is Code.INTERNAL:  # the call ended during a write, so gRPC lost its real status
+                cause = SwarmError(Code.UNAVAILABLE, "a node ended the copy: check its connection and its free space")
+            raise cause from error
+        return None if response is grpc.aio.EOF else bytes(response.SerializeToString())
+
+    async def raise_when_lost(self) -> NoReturn:
+        """Wait forever, since `read` reports every failure."""
+        while True:
+            await asyncio.Event().wait()
+
+
 class Move:
     """The leader's calls to the two nodes. `fault` runs after each pass, and `checks` has the result of each check."""
 
-    def __init__(self, old: VolumeNode, new: VolumeNode, sender: VolumeData, receiver: VolumeData) -> None:
+    def __init__(self, old: VolumeNode, new: VolumeNode, sender: VolumeDataStub, receiver: VolumeDataStub) -> None:
         self._sender, self._receiver, self.new = sender, receiver, new
         old.volumes.ensure("db")
         self.source, self.staged = old.volumes.data_dir("db"), new.volumes.data_dir(TRANSFER.staging_name("db"))
@@ -66,14 +98,25 @@ class Move:
 
     async def copy(self, transfer: VolumeTransfer, volume: str, since: float, *, is_final: bool) -> float:
         await asyncio.sleep(TICK_S)
-        checkpoint = await self._sender.copy_to(self._receiver, transfer, volume, since, is_final=is_final)
+        with self._open_pass() as rsync:
+            checkpoint = await rsync.copy(transfer, volume, since, is_final=is_final)
         self.fault()
         return checkpoint
 
     async def check(self, transfer: VolumeTransfer, volume: str, since: float, *, is_final: bool) -> CopyCheck:
         await asyncio.sleep(TICK_S)
-        self.checks.append(await self._sender.check_copy(self._receiver, transfer, volume, since, is_final=is_final))
+        with self._open_pass() as rsync:
+            self.checks.append(await rsync.check(transfer, volume, since, is_final=is_final))
         return self.checks[-1]
+
+    @contextmanager
+    def _open_pass(self) -> Iterator[RsyncPass]:
+        sending, receiving = self._sender.Send(), self._receiver.Receive()
+        try:
+            yield RsyncPass(StubCall(sending), StubCall(receiving))
+        finally:
+            sending.cancel()
+            receiving.cancel()
 
 
 def contents(directory: Path) -> dict[Path, bytes]:
@@ -91,7 +134,7 @@ def overwrite(path: Path, data: bytes) -> None:
 @asynccontextmanager
 async def moving(root: Path, *, is_direct: bool = True) -> AsyncIterator[Move]:
     async def unused(*_: object) -> None:
-        raise AssertionError("a pass pulls no image, and makes no call with retries")
+        raise AssertionError("a pass pulls no image")
 
     nodes, clients = [VolumeNode(root / name, NoMarginClock()) for name in ("old", "new")], []
     issuer = CertificateIssuer(time.time())
@@ -104,7 +147,7 @@ async def moving(root: Path, *, is_direct: bool = True) -> AsyncIterator[Move]:
             address = f"127.0.0.1:{server.add_insecure_port('127.0.0.1:0')}"
             await stack.enter_async_context(serving(server, 0))
             channel = await stack.enter_async_context(grpc.aio.insecure_channel(address))
-            clients.append(VolumeData(transfers_pb2_grpc.VolumeDataStub(channel), Caller(unused)))
+            clients.append(VolumeDataStub(channel))
         yield Move(*nodes, *clients)
 
 

@@ -10,7 +10,6 @@ from pathlib import Path
 from typing import Any, Final
 
 import grpc
-import structlog
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc, membership_pb2, membership_pb2_grpc, node_pb2_grpc
 from swarmpy.api.v1 import node_pb2 as pb
@@ -24,8 +23,6 @@ from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.renewal import ordered_managers
-
-log = structlog.get_logger()
 
 START_DEADLINE_S: Final = 45.0
 """How long the manager's start-up may go without making progress."""

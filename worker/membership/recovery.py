@@ -12,7 +12,6 @@ from typing import Final
 
 import grpc
 import msgspec
-import structlog
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc
 from swarmpy.clock import Clock
@@ -26,8 +25,6 @@ from swarmpy.snapshot.format import SnapshotHeader
 from swarmpy.snapshot.writer import SnapshotFileWriter
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.manager_process import ManagerProcess
-
-log = structlog.get_logger()
 
 DEADLINE_S: Final = 100.0
 """Recovery timeout. Rewriting a state with a million tasks takes well under a minute."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -59,14 +59,10 @@ def parse(text: str) -> Iterator[TcpSocketRow]:
             yield TcpSocketRow(address, port, peer, int(fields[3], 16))
 
 
-def count_inbound(sockets: Iterable[TcpSocketRow], addresses: Collection[IPv4Address] = ()) -> int:
-    """Count the sockets that are connections from other hosts to a listening port.
-
-    Args:
-        addresses: the task's addresses to consider; if empty, all its non-loopback addresses.
-    """
+def count_inbound(sockets: Iterable[TcpSocketRow]) -> int:
+    """Count the sockets that are connections from other hosts to a listening port."""
     rows = list(sockets)
-    addresses = addresses or {row.address for row in rows if not row.address.is_loopback}
+    addresses = {row.address for row in rows if not row.address.is_loopback}
     listening_ports = {row.port for row in rows if row.state == _LISTENING}
     return sum(
         row.state in _IN_USE and row.port in listening_ports and row.address in addresses and row.peer not in addresses

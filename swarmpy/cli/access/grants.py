@@ -98,18 +98,12 @@ def parse_grants(role: str | None, stacks: Sequence[str], change: GrantChange) -
     return (GrantChange(change.allow, quota=change.quota).apply(Grant(role=Role(role), stacks=split_patterns(stacks))),)
 
 
-def new_grant(session: Session, grant: Grant) -> Grant:
-    """Check that the managers support a new grant, and return the grant.
-
-    If the user's tasks would have no other node to run on, the returned grant also allows manager nodes.
-    """
-    return _allow_managers_if_needed(session, grant)
-
-
 def merged_grant(session: Session, existing: Iterable[Grant], requested: Grant, change: GrantChange) -> Grant:
     """Apply `change` to the existing grant with the same role and stacks as `requested`, or else to a new grant."""
     same = [grant for grant in existing if is_same_scope(grant, requested)]
-    return changed_grant(session, same[0], change) if same else new_grant(session, change.apply(requested))
+    if same:
+        return changed_grant(session, same[0], change)
+    return allow_managers_if_needed(session, change.apply(requested))
 
 
 def changed_grant(session: Session, grant: Grant, change: GrantChange) -> Grant:
@@ -123,7 +117,7 @@ def is_same_scope(grant: Grant, other: Grant) -> bool:
     return (grant.role, grant.stacks) == (other.role, other.stacks)
 
 
-def _allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
+def allow_managers_if_needed(session: Session, grant: Grant) -> Grant:
     """Return `grant`, extended to allow manager nodes if a deployer's tasks would have no other node to run on.
 
     Print a warning if the grant is extended.

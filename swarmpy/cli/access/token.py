@@ -9,13 +9,13 @@ import click
 
 from swarmpy.cli.access.grants import (
     GrantChange,
+    allow_managers_if_needed,
     allow_rm_option,
     changed_grant,
     format_expiry,
     format_grants,
     grant_options,
     limit_options,
-    new_grant,
     parse_grants,
     parse_ttl_s,
     ttl_option,
@@ -78,7 +78,7 @@ def create(
     grants, ttl_s = parse_grants(role, stacks, GrantChange(**change)), parse_ttl_s(ttl)
     if bool(user) == bool(grants):
         raise usage_error("specify either --user, or --role and --stack")
-    grants = tuple(new_grant(session, grant) for grant in grants)
+    grants = tuple(allow_managers_if_needed(session, grant) for grant in grants)
 
     async def work(client: Client) -> None:
         cluster = (await client.cluster.get()).cluster

@@ -13,6 +13,7 @@ from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
     GrantChange,
+    allow_managers_if_needed,
     allow_rm_option,
     format_expiry,
     format_grant,
@@ -20,7 +21,6 @@ from swarmpy.cli.access.grants import (
     grant_options,
     is_same_scope,
     merged_grant,
-    new_grant,
     parse_grants,
     split_patterns,
 )
@@ -56,7 +56,7 @@ user.add_command(logout)
 @click.pass_obj
 def create(session: Session, /, name: str, role: str | None, stacks: Sequence[str], **change: Sequence[str]) -> None:
     """Create a user. To let it connect, run `swarmpy token create --user NAME TOKEN`."""
-    grants = [new_grant(session, grant) for grant in parse_grants(role, stacks, GrantChange(**change))]
+    grants = [allow_managers_if_needed(session, grant) for grant in parse_grants(role, stacks, GrantChange(**change))]
     session.echo(session.run(lambda client: client.users.create(name, grants)).name)
 
 

@@ -10,7 +10,6 @@ from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Any, Final
 
 TEXT: Final = 1
-BINARY: Final = 2
 _SIGNATURE: Final = b"\r\n\r\n\x00\r\nQUIT\n"
 _PROXIED: Final = 0x21  # version 2, PROXY command
 _FAMILIES: Final = {4: (b"TCP4", 0x11), 6: (b"TCP6", 0x21)}

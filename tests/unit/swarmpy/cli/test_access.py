@@ -6,7 +6,14 @@ import io
 import click
 import pytest
 
-from swarmpy.cli.access.grants import GrantChange, format_expiry, format_grants, new_grant, parse_grants, parse_ttl_s
+from swarmpy.cli.access.grants import (
+    GrantChange,
+    allow_managers_if_needed,
+    format_expiry,
+    format_grants,
+    parse_grants,
+    parse_ttl_s,
+)
 from swarmpy.cli.access.user import without_grants
 from swarmpy.cli.session import Session
 from swarmpy.manager.store.tables import NODES
@@ -40,7 +47,7 @@ async def test_a_deployer_gets_the_managers_only_while_there_is_no_worker():
     async def complete(grants):
         err = io.StringIO()
         session = Session(out=io.StringIO(), err=err, environ={}, state_dir=api.state_dir)
-        completed = [await asyncio.to_thread(new_grant, session, one) for one in grants]
+        completed = [await asyncio.to_thread(allow_managers_if_needed, session, one) for one in grants]
         return completed, err.getvalue().count("adding `--allow managers`")
 
     async with access_api() as api:

@@ -60,10 +60,7 @@ def test_matching(text: str, met: bool) -> None:
     assert matches(parse(text), NODE) is met
 
 
-def test_docker_swarm_compatible_constraints_are_recognized() -> None:
-    assert parse("node.labels.zone==a").is_of_swarm
-    for text in ("node.labels.zone==a|b", "node.labels.cpu>1", "service!=web"):
-        assert not parse(text).is_of_swarm
+def test_only_labels_are_compared_and_only_with_numbers() -> None:
     for text in ("node.role>1", "node.labels.cpu>=many"):
         with pytest.raises(SwarmError, match="compares a label with a number"):
             parse(text)

@@ -79,7 +79,6 @@ def test_a_service_keeps_a_route_until_the_step_that_takes_it(before, after, exp
     deployed = [Service(one.short, one.spec) for one in stack(**before).services]
     steps = plan_deploy(stack(**after).services, deployed, prune=True)
     assert ", ".join(f"{step.action.value} {step.name[2:]}" for step in steps) == expected
-    assert [step.frees_routes for step in steps] == [step.action.value == "free-ports" for step in steps]
 
 
 PORT = "traefik.http.services.web.loadbalancer.server.port=8000"

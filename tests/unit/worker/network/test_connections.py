@@ -41,7 +41,7 @@ def test_ipv4_and_ipv6_tables_are_parsed() -> None:
         TcpSocketRow(OWN, 80, CLIENT, ESTABLISHED),
         TcpSocketRow(OWN, 8080, CLIENT, CLOSE_WAIT),
     ]
-    assert count_inbound(parse(TABLE), {OWN}) == 1
+    assert count_inbound(parse(TABLE)) == 1
 
 
 def test_outbound_and_closed_connections_are_not_counted() -> None:
@@ -52,8 +52,8 @@ def test_outbound_and_closed_connections_are_not_counted() -> None:
         TcpSocketRow(OWN, 80, OWN, ESTABLISHED),  # it asks itself
         TcpSocketRow(IPv4Address("127.0.0.1"), 80, IPv4Address("127.0.0.1"), ESTABLISHED),
     ]
-    assert count_inbound(rows, {OWN}) == 0
-    assert count_inbound([*rows, TcpSocketRow(OWN, 80, CLIENT, CLOSE_WAIT)], {OWN}) == 1
+    assert count_inbound(rows) == 0
+    assert count_inbound([*rows, TcpSocketRow(OWN, 80, CLIENT, CLOSE_WAIT)]) == 1
 
 
 def test_in_use_count_excludes_time_wait() -> None:
