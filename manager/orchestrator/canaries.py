@@ -65,7 +65,7 @@ class CanarySlots:
             return math.inf
         self._all.add(slot_id)
         if not has_canary(canaries):
-            if not slot_id.node_id or context.fits_placement(slot_id.node_id):
+            if not slot_id.node_id or context.versions.fits_placement(slot_id.node_id):
                 self._vacant.add(slot_id)
             return math.inf
         task = canaries[-1]
@@ -73,9 +73,9 @@ class CanarySlots:
         context.symptoms.record(finding.symptoms)
         if (crashed := _first_crash(context, canaries)) is not None or finding.state is VerdictState.BAD:
             self._crashed[slot_id] = crashed or task
-        if context.awaits_repair(task):
+        if context.nodes.awaits_repair(task):
             self._unready[slot_id] = _UnreadyCanary(task, math.inf)
-        elif not context.proof.is_working(task) or context.is_on_down_node(task):
+        elif not context.proof.is_working(task) or context.nodes.is_on_down_node(task):
             is_just_prepared = before is not None and before.grace_s and task.state >= TaskState.READY
             since = context.now if before is None or (is_just_prepared and not task.restarts) else before.since
             since = context.now if since == math.inf else since

@@ -60,14 +60,14 @@ class Departure:
 
 
 def _must_stop_out_of_turn(context: ServiceContext, task: Task) -> bool:
-    is_stop_first_update = context.is_outdated(task) and context.is_stop_first(task)
-    return is_stop_first_update or context.is_job or context.must_not_overlap(task)
+    is_stop_first_update = context.versions.is_outdated(task) and context.versions.is_stop_first(task)
+    return is_stop_first_update or context.is_job or context.versions.must_not_overlap(task)
 
 
 def _could_continue(context: ServiceContext, task: Task) -> bool:
     """Return whether a lost task may have started, and would be of use if its node returned."""
     is_useful = task.desired_state is TaskState.RUNNING or must_not_rerun(context, task)
-    return is_useful and context.ruling(task).fate is TaskFate.REPLACEABLE
+    return is_useful and context.nodes.ruling(task).fate is TaskFate.REPLACEABLE
 
 
 def _can_hand_over(context: ServiceContext, task: Task) -> bool:
@@ -80,7 +80,7 @@ def _drain_deadline(context: ServiceContext, _task: Task, successor: Task) -> fl
 
 
 def _is_replaced_as_unhealthy(context: ServiceContext, task: Task) -> bool:
-    is_due = task.awaits_healthy_successor and _can_hand_over(context, task) and not context.is_on_down_node(task)
+    is_due = task.awaits_healthy_successor and _can_hand_over(context, task) and not context.nodes.is_on_down_node(task)
     return is_due and context.trial_slot in (None, task.slot_id)
 
 
@@ -89,7 +89,7 @@ def _unhealthy_deadline(context: ServiceContext, task: Task, successor: Task) ->
     if successor.node_id:
         must_stop = has_healthy_status(successor) and not task.is_last_resort
     else:
-        frees_capacity = context.is_on_available_node(task) and not context.needs_repair(task.node_id)
+        frees_capacity = context.nodes.is_on_available_node(task) and not context.nodes.needs_repair(task.node_id)
         must_stop = frees_capacity and is_blocked_by_predecessor(successor, was_offered=False)
     return 0.0 if must_stop else math.inf
 
@@ -111,7 +111,7 @@ def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
     The time of a node's return is not stored, so its last change stands in for it. After any other change of the node,
     the update only creates the successor again.
     """
-    node = context.node(task.node_id)
+    node = context.nodes.get(task.node_id)
     if not is_reachable(node) or successor.state >= TaskState.READY or successor.restarts:
         return True
     return not successor.created_at < node.updated_at <= context.now
@@ -119,27 +119,29 @@ def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
 
 def _is_updated_by(context: ServiceContext, task: Task, successor: Task) -> bool:
     """While an update is paused, a successor has the task's own version. That only helps it to an eligible node."""
-    is_better = successor.spec_version != task.spec_version or not context.fits_placement(task.node_id)
+    is_better = successor.spec_version != task.spec_version or not context.versions.fits_placement(task.node_id)
     return is_better and _is_in_turn(context, task, successor)
 
 
 _NODE_LOST: Final = Departure(
     Urgency.LOST,
-    applies=ServiceContext.is_lost,
+    applies=lambda context, task: context.nodes.is_lost(task),
     stops_first=_must_stop_out_of_turn,
-    reason=ServiceContext.eviction_reason,
+    reason=lambda context, task: context.nodes.eviction_reason(task),
     keeps_serving=_could_continue,
 )
 _NODE_CORDONED: Final = Departure(  # it has no deadline, because a reboot can wait
     Urgency.NOW,
-    applies=ServiceContext.moves_for_reboot,
-    stops_first=ServiceContext.must_not_overlap,
-    reason=ServiceContext.eviction_reason,
+    applies=lambda context, task: context.nodes.moves_for_reboot(task),
+    stops_first=lambda context, task: context.versions.must_not_overlap(task),
+    reason=lambda context, task: context.nodes.eviction_reason(task),
     keeps_serving=_can_hand_over,
 )
-_NODE_DRAINED: Final = replace(_NODE_CORDONED, applies=ServiceContext.is_on_drained_node, deadline=_drain_deadline)
+_NODE_DRAINED: Final = replace(
+    _NODE_CORDONED, applies=lambda context, task: context.nodes.is_on_drained_node(task), deadline=_drain_deadline
+)
 _NODE_FAULTY: Final = replace(  # it has no deadline either, because a task that serves is better than none
-    _NODE_CORDONED, applies=ServiceContext.moves_for_fault
+    _NODE_CORDONED, applies=lambda context, task: context.nodes.moves_for_fault(task)
 )
 _UNHEALTHY: Final = Departure(
     Urgency.NOW,
@@ -157,13 +159,18 @@ _SMOKE_TEST_FAILED: Final = Departure(
 )
 _OUTDATED: Final = Departure(
     Urgency.IN_TURN,
-    applies=ServiceContext.is_outdated,
-    stops_first=lambda context, task: context.is_exclusive(task) or context.is_stop_first(task),
+    applies=lambda context, task: context.versions.is_outdated(task),
+    stops_first=lambda context, task: context.versions.is_exclusive(task) or context.versions.is_stop_first(task),
     is_cured_by=_is_updated_by,
 )
-_REBALANCED: Final = replace(_OUTDATED, applies=ServiceContext.is_moving, is_cured_by=_is_in_turn)
+_REBALANCED: Final = replace(
+    _OUTDATED, applies=lambda context, task: context.versions.is_moving(task), is_cured_by=_is_in_turn
+)
 _STAYS: Final = Departure(
-    Urgency.NEVER, applies=lambda *_: True, stops_first=ServiceContext.is_exclusive, is_cured_by=lambda *_: False
+    Urgency.NEVER,
+    applies=lambda *_: True,
+    stops_first=lambda context, task: context.versions.is_exclusive(task),
+    is_cured_by=lambda *_: False,
 )
 
 DEPARTURES: Final = (

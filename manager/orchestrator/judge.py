@@ -19,7 +19,7 @@ A slot's first failure may be its node's fault, so it does not count if another 
 (`ServiceContext.gets_second_try`).
 
 A task that a node cannot start, because one of the node's programs is missing or broken, says nothing about the
-version. Its slot stays pending, without a deadline, until the node is repaired (`ServiceContext.awaits_repair`).
+version. Its slot stays pending, without a deadline, until the node is repaired (`NodeFacts.awaits_repair`).
 """
 
 from __future__ import annotations
@@ -258,9 +258,10 @@ def judge_slot(context: ServiceContext, tasks: Sequence[Task]) -> Finding:
     """Judge a slot outside an update, given its tasks oldest first."""
     if not tasks:
         return _PENDING
-    wanted = [task for task in tasks if task.is_wanted and not context.is_outdated(task) and not context.is_lost(task)]
+    current = (task for task in tasks if task.is_wanted and not context.versions.is_outdated(task))
+    wanted = context.nodes.live_tasks(current)
     head = next((task for task in reversed(wanted) if task.is_endpoint), (wanted or tasks)[-1])
-    is_up = bool(wanted) and head.is_endpoint and not head.is_initializing and not context.is_on_down_node(head)
+    is_up = bool(wanted) and head.is_endpoint and not head.is_initializing and not context.nodes.is_on_down_node(head)
     last = head if exited_on_its_own(head) else context.proof.last_exit(head)
     finding = _apply_rules(context, JudgedSlot(tasks, head, last, is_up))
     if finding.state is not VerdictState.BAD or (task := finding.task) is None:
@@ -324,7 +325,7 @@ def _has_finished_a_batch(context: ServiceContext, slot: JudgedSlot) -> Finding 
 
 
 def _awaits_repair(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    if context.awaits_repair(slot.head):
+    if context.nodes.awaits_repair(slot.head):
         return Finding(VerdictState.PENDING, is_excused=True)
     if not slot.is_up and context.dependency_awaits_repair:
         return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S, is_excused=True)
@@ -395,8 +396,8 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     if slot.is_up and context.proof.is_working(head):
         return None
     problem = head.readiness_problem or head.error or service.allocation_problem or describe_wait(service)
-    if context.is_on_down_node(head):
-        problem = context.eviction_reason(head)
+    if context.nodes.is_on_down_node(head):
+        problem = context.nodes.eviction_reason(head)
     is_preparing = not problem and not head.restarts and head.state < TaskState.RUNNING
     limit_s = DEFAULT_DEADLINE_S + service.spec.release.deadline_s + PREPARE_GRACE_S * is_preparing
     symptom = context.symptoms.find(head, Reason.NONE if is_preparing else Reason.NOT_READY_IN_TIME, context.now)
@@ -430,7 +431,7 @@ RULES: Final = (
 def _early_failure(context: ServiceContext, slot: JudgedSlot) -> Task | None:
     """Return the slot's last task if it failed soon after its start and no successor is running yet."""
     last = slot.last
-    if slot.head.state is TaskState.RUNNING or last is None or context.is_outdated(last):
+    if slot.head.state is TaskState.RUNNING or last is None or context.versions.is_outdated(last):
         return None
     return last if _has_failed_early(context, last) else None
 
@@ -441,7 +442,7 @@ def _no_node_has_image(context: ServiceContext, tasks: Iterable[Task], last: Tas
         return False
     rejected = (task for task in tasks if task.status_reason == Reason.IMAGE_NOT_FOUND)
     tried = {task.node_id for task in rejected if task.spec_version == last.spec_version}
-    return not any(last.pinned_to in ("", node_id) for node_id in context.eligible_node_ids - tried)
+    return not any(last.pinned_to in ("", node_id) for node_id in context.nodes.eligible_ids - tried)
 
 
 def _lacks_listener(context: ServiceContext, task: Task) -> bool:

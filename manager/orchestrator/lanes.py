@@ -80,8 +80,8 @@ def plan_canary_lane(context: ServiceContext, canaries: Sequence[Task]) -> SlotP
     if not has_canary(canaries):
         return SlotPlan()
     newest = canaries[-1]
-    if newest.is_wanted and context.is_leaving(newest):
-        return SlotPlan([StopTask(newest.id, context.eviction_reason(newest))])
+    if newest.is_wanted and context.nodes.is_leaving(newest):
+        return SlotPlan([StopTask(newest.id, context.nodes.eviction_reason(newest))])
     plan = plan_slot(read_slot(context, canaries))
     if newest.is_endpoint and context.now < (trusted_at := context.trusted_at(newest)):
         plan.wake(trusted_at)
@@ -103,8 +103,8 @@ def stop_retired(context: ServiceContext, retired: Sequence[Task]) -> list[StopT
             continue
         if task.spec_version in rollout_status.unpromoted_versions:
             stops.append(StopTask(task.id, f"the release of version {task.spec_version} was abandoned"))
-        elif context.is_lost(task) or context.is_leaving(task):
-            stops.append(StopTask(task.id, context.eviction_reason(task)))
+        elif context.nodes.is_lost(task) or context.nodes.is_leaving(task):
+            stops.append(StopTask(task.id, context.nodes.eviction_reason(task)))
         elif context.stage is not RolloutStage.STANDBY:
             stops.append(StopTask(task.id, f"replaced by version {rollout_status.min_serving_version}"))
     return stops

@@ -64,7 +64,7 @@ class MemberGuard:
         serving = [task for task in tasks if self._members.is_up(task)]
         if not serving or any(map(self._members.is_up, plan.preview(tasks))):
             return plan
-        if self._context.is_leaving(serving[-1]):
+        if self._context.nodes.is_leaving(serving[-1]):
             must_wait = bool(self._members.awaited((slot.slot,), self._drain_request(serving[-1])))
         else:  # an update may have as many members missing as its parallelism allows
             others = self._missing - {slot.slot}
@@ -108,7 +108,7 @@ class MemberGuard:
     def _previously_ready_slots(self) -> set[int]:
         """The slots whose running task has been ready before."""
         running = (task for task in self._members.tasks if task.is_wanted and task.state is TaskState.RUNNING)
-        return {task.slot for task in running if task.ready_since and not self._context.is_on_down_node(task)}
+        return {task.slot for task in running if task.ready_since and not self._context.nodes.is_on_down_node(task)}
 
     @property
     def _update_waits(self) -> bool:
@@ -121,8 +121,8 @@ class MemberGuard:
         return service.member_override is not None and service.member_override.updated_at == service.updated_at
 
     def _drain_request(self, task: Task) -> StopRequest:
-        node = self._context.node(task.node_id)
+        node = self._context.nodes.get(task.node_id)
         assert node is not None, "the task is up"
-        if (turn := node.maintenance) is not None and self._context.moves_for_reboot(task):
+        if (turn := node.maintenance) is not None and self._context.nodes.moves_for_reboot(task):
             return StopRequest.of_turn(turn)
         return StopRequest(revision=node.spec_revision)

@@ -61,7 +61,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     if excess <= 0:
         return []
     volumes = [mount for mount in local_mounts(context.service.effective_spec.task) if mount.type is MountType.VOLUME]
-    has_directory = context.service.desired_replicas == 1 and any(map(context.is_held_by_directory, slots[used[0]]))
+    is_single = context.service.desired_replicas == 1
+    has_directory = is_single and any(map(context.data.is_held_by_directory, slots[used[0]]))
     if has_directory or any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
@@ -72,15 +73,15 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     leaving: list[SlotId] = []
     for slot in used:
         running = [task for task in slots[slot] if task.is_wanted and task.state is TaskState.RUNNING]
-        runs = [task for task in running if not context.is_lost(task)]
-        node = context.node(runs[-1].node_id) if runs else None
+        runs = [task for task in running if not context.nodes.is_lost(task)]
+        node = context.nodes.get(runs[-1].node_id) if runs else None
         is_working = any(map(context.proof.is_working, runs))
         if node is None:
             idle.append(slot)
-        elif context.is_leaving(runs[-1]):
+        elif context.nodes.is_leaving(runs[-1]):
             (leaving if is_working else idle).append(slot)
         else:
-            groups = silent if context.is_on_silent_node(runs[-1]) else staying if is_working else unready
+            groups = silent if context.nodes.is_on_silent_node(runs[-1]) else staying if is_working else unready
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
     best_first = [*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]
     return list(reversed(best_first))[:excess]
@@ -109,7 +110,7 @@ def _slots_to_add(replicas: int, used: Sequence[SlotId]) -> list[SlotId]:
 
 
 def _global_states(context: ServiceContext, slots: Slots) -> dict[SlotId, DesiredSlot]:
-    nodes = (SlotId(node_id=node.id) for node in context.nodes())
+    nodes = (SlotId(node_id=node.id) for node in context.nodes.all())
     new = sorted(slot for slot in nodes if slot not in slots)
     return {slot: _node_slot_state(context, slot) for slot in (*new, *sorted(slots))}
 
@@ -153,7 +154,8 @@ def _job_slot_state(context: ServiceContext, slot: SlotId) -> DesiredSlot:
 
 
 def _node_slot_state(context: ServiceContext, slot: SlotId) -> DesiredSlot:
-    return desired_state_for_node(context.placement(slot.iteration), context.node(slot.node_id), slot.node_id)
+    placement = context.versions.placement(slot.iteration)
+    return desired_state_for_node(placement, context.nodes.get(slot.node_id), slot.node_id)
 
 
 _DESIRED_STATES_BY_MODE: Final[Mapping[ModeKind, Callable[[ServiceContext, Slots], dict[SlotId, DesiredSlot]]]] = {

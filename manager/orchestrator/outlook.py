@@ -83,7 +83,7 @@ class SlotOutlook(NamedTuple):
 
 def read_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotOutlook:
     """Return the outlook of a slot that is in use, given its tasks oldest first."""
-    *older, head = context.live_tasks(tasks) or tasks[-1:]
+    *older, head = context.nodes.live_tasks(tasks) or tasks[-1:]
     records = []
     for task in tasks:
         departure = find_departure(context, task)
@@ -104,7 +104,7 @@ def read_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotOutlook:
 
 def _waits_for_successor(context: ServiceContext, task: Task, departure: Departure, tasks: Sequence[Task]) -> bool:
     """Return whether the head or a lost task is still meant to run, because no other task has taken over."""
-    is_replaced = context.is_lost(task) and any(_takes_over(context, other, task, departure) for other in tasks)
+    is_replaced = context.nodes.is_lost(task) and any(_takes_over(context, other, task, departure) for other in tasks)
     return departure.keeps_serving(context, task) and not is_replaced
 
 
@@ -113,8 +113,8 @@ def _is_in_the_way(context: ServiceContext, task: Task, *, stops_first: bool) ->
 
     A task without a node counts too, since the scheduler may place it before this plan is stored.
     """
-    must_not_overlap = stops_first if task.node_id else context.is_exclusive(task)
-    return (task.occupies_node and not context.is_lost(task)) or (task.is_wanted and must_not_overlap)
+    must_not_overlap = stops_first if task.node_id else context.versions.is_exclusive(task)
+    return (task.occupies_node and not context.nodes.is_lost(task)) or (task.is_wanted and must_not_overlap)
 
 
 def _wait_for_head(
@@ -142,7 +142,7 @@ def _wait_for_head(
     if is_working:
         return Wait(Awaited.PROOF, trusted_at)
     if not is_abandoned and _must_make_way(context, task, head, stops_first=stops_first):
-        return after_proof(context.replacement_reason(task, head.spec_version), is_stop_first=True)
+        return after_proof(context.versions.replacement_reason(task, head.spec_version), is_stop_first=True)
     return Wait(Awaited.SUCCESSOR, departure.deadline(context, task, head), reason)
 
 
@@ -156,8 +156,8 @@ def _is_left_by_update(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether the update that was replacing a serving task with `head` has been superseded or rolled back."""
     is_unfinished = task.is_endpoint and task.spec_version != head.spec_version
     # During a canary stage no task counts as outdated, so compare the templates too.
-    is_superseded = context.is_outdated(head) or context.has_other_template(head.spec_version)
-    return is_unfinished and is_superseded and not context.is_leaving(task)
+    is_superseded = context.versions.is_outdated(head) or context.versions.has_other_template(head.spec_version)
+    return is_unfinished and is_superseded and not context.nodes.is_leaving(task)
 
 
 def _lacks_capacity_for_both(context: ServiceContext, task: Task, head: Task) -> bool:
@@ -169,14 +169,14 @@ def _lacks_capacity_for_both(context: ServiceContext, task: Task, head: Task) ->
 def _needs_capacity_of(context: ServiceContext, task: Task, head: Task) -> bool:
     """Return whether `head` has no node, and might get one if the task stopped."""
     is_blocked = is_blocked_by_predecessor(head, was_offered=head.desired_state is TaskState.READY)
-    return not head.node_id and is_blocked and not context.needs_repair(task.node_id)
+    return not head.node_id and is_blocked and not context.nodes.needs_repair(task.node_id)
 
 
 def _must_make_way(context: ServiceContext, task: Task, head: Task, *, stops_first: bool) -> bool:
     """Return whether `head` can get no further until the task has stopped, and could then start."""
     if not head.node_id:
-        return stops_first and _needs_capacity_of(context, task, head) and context.fits_placement(task.node_id)
-    if context.needs_repair(head.node_id) or context.is_on_down_node(head):
+        return stops_first and _needs_capacity_of(context, task, head) and context.versions.fits_placement(task.node_id)
+    if context.nodes.needs_repair(head.node_id) or context.nodes.is_on_down_node(head):
         return False
     reason = head.status_reason or stored_reasons.status_reason(head.error, head.not_ready_reason)
     needs_resource = reason == Reason.HELD_BY_OTHER_TASK or needs_space(context, head)  # such as a port or a GPU
@@ -193,7 +193,7 @@ def needs_space(context: ServiceContext, head: Task) -> bool:
 
 def _takes_over(context: ServiceContext, task: Task, lost: Task, departure: Departure) -> bool:
     """Return whether `task` works or has completed or, if the `lost` task stops first, is about to start."""
-    if not is_reachable(context.node(task.node_id)):
+    if not is_reachable(context.nodes.get(task.node_id)):
         return False
     if task.is_wanted and departure.stops_first(context, lost):
         return task.state >= TaskState.READY or task.desired_state is TaskState.RUNNING
@@ -208,11 +208,12 @@ def _holds_head_until(context: ServiceContext, task: Task, head: Task) -> float:
     if task is head:
         return restart_delay_end(head, context.service.spec.restart, context.now)
     stopping = msgspec.structs.replace(task, desired_state=TaskState.SHUTDOWN)
-    if not context.is_stopping(stopping):
+    if not context.nodes.is_stopping(stopping):
         return 0.0
-    may_be_given_up = context.moves_for_fault(task) and not context.service.spec.at_most_one
-    if (context.is_exclusive(task) and not may_be_given_up) or context.ruling(stopping).is_waiting:
+    may_be_given_up = context.nodes.moves_for_fault(task) and not context.service.spec.at_most_one
+    if (context.versions.is_exclusive(task) and not may_be_given_up) or context.nodes.ruling(stopping).is_waiting:
         return math.inf
     # The task was asked to stop when the head was created, or when the head became READY (by its node's clock).
     prepared_at = min(head.status_at, context.now) if head.state is TaskState.READY else 0.0
-    return context.deadline(max(head.created_at, prepared_at), context.stop_timeout_s([task]) + HANDOVER_TIMEOUT_S)
+    timeout_s = context.versions.stop_timeout_s([task]) + HANDOVER_TIMEOUT_S
+    return context.deadline(max(head.created_at, prepared_at), timeout_s)

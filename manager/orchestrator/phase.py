@@ -79,7 +79,7 @@ def slot_update_status(context: ServiceContext, tasks: Sequence[Task]) -> SlotUp
     """Return the update status of a slot, given its tasks oldest first; None for a free slot."""
     if is_free(tasks):
         return None
-    candidates = tasks if context.is_in_rollout(tasks[-1]) else ()
+    candidates = tasks if context.versions.is_in_rollout(tasks[-1]) else ()
     finding = judge_updated_slot(context, (task for task in candidates if _belongs_to_update(context, task)))
     if (task := finding.task) is not None and finding.state is VerdictState.BAD:
         hint = failure_hint(context, task, tasks)
@@ -99,19 +99,19 @@ def _may_retry_at_deadline(context: ServiceContext, tasks: Sequence[Task]) -> bo
     *older, head = tasks
     if not (head.is_wanted and head.node_id) or head.state is TaskState.READY or context.proof.is_working(head):
         return False
-    return any(task.is_endpoint for task in context.live_tasks(older)) and context.gets_second_try(head)
+    return any(task.is_endpoint for task in context.nodes.live_tasks(older)) and context.gets_second_try(head)
 
 
 def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) -> SlotUpdateStatus:
     """Return the status of a slot in which no failure has been found."""
-    wanted_tasks = context.live_tasks(tasks)
+    wanted_tasks = context.nodes.live_tasks(tasks)
     head = wanted_tasks[-1] if wanted_tasks else tasks[-1]
     newest = tasks[-1]
-    if newest.awaits_program and not newest.is_wanted and not context.is_outdated(newest):
+    if newest.awaits_program and not newest.is_wanted and not context.versions.is_outdated(newest):
         # Do not report the slot as outdated: the update would replace the rejected task at once, without its restart
         # delay.
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, newest.id, math.inf, newest.readiness_problem)
-    if context.is_outdated(head):
+    if context.versions.is_outdated(head):
         # Replacing a task that has not started disrupts nothing, unless an older task is still serving in the slot.
         runs = any(task.state >= TaskState.STARTING for task in wanted_tasks) or not wanted_tasks
         phase = SlotUpdatePhase.OUTDATED if runs else SlotUpdatePhase.IDLE
@@ -119,12 +119,12 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
         is_kept = any(map(context.proof.keeps, wanted_tasks))
         return SlotUpdateStatus(phase, head.id, is_undisturbed=is_undisturbed, is_kept=is_kept)
     before = _predecessors(context, tasks, head)
-    if not before and not (context.monitors_new_slots and _belongs_to_update(context, head)):
+    if not before and not (context.versions.monitors_new_slots and _belongs_to_update(context, head)):
         return STEADY
     had_node = any(task.node_id for task in before)
-    fates = [context.ruling(task).fate for task in tasks if task is not head and task.occupies_node]
+    fates = [context.nodes.ruling(task).fate for task in tasks if task is not head and task.occupies_node]
     is_alone = bool(wanted_tasks) and all(
-        context.ruling(task).fate is TaskFate.AWAITS_DATA for task in wanted_tasks[:-1]
+        context.nodes.ruling(task).fate is TaskFate.AWAITS_DATA for task in wanted_tasks[:-1]
     )
     if TaskFate.AWAITS_CONFIRMATION in fates or (is_alone and not head.node_id and not _released_node(context, tasks)):
         return SlotUpdateStatus(SlotUpdatePhase.WAITING, head.id, context.created_at(head), head.pending_reason)
@@ -136,7 +136,7 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
             return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.ready_since, proves_at=proves_at)
         since = max(context.trusted_at(head), proves_at)
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, proves_at=proves_at)
-    if context.awaits_repair(head):
+    if context.nodes.awaits_repair(head):
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, math.inf, head.readiness_problem)
     if not wanted_tasks and head is not finding.task:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
@@ -155,13 +155,13 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
     since += prepare_grace_s(context.service, head)
     if len(wanted_tasks) == 1:
         # No older task is serving, so the predecessors had to stop first. Allow for their stop grace period.
-        since += context.stop_timeout_s(task for task in tasks if task.desired_reason)
+        since += context.versions.stop_timeout_s(task for task in tasks if task.desired_reason)
     is_blocked = len(wanted_tasks) == 1 and needs_space(context, head)
     return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, since, problem, needs_space=is_blocked)
 
 
 def _was_lost_while_serving(context: ServiceContext, task: Task) -> bool:
-    return task.state is TaskState.RUNNING and context.is_lost(task)
+    return task.state is TaskState.RUNNING and context.nodes.is_lost(task)
 
 
 def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
@@ -172,10 +172,10 @@ def _released_node(context: ServiceContext, tasks: Sequence[Task]) -> bool:
     This includes a task that failed before the update was resumed, and is being retried.
     """
     last = next((task for task in reversed(tasks) if task.node_id), None)
-    if last is None or not context.is_on_available_node(last):
+    if last is None or not context.nodes.is_on_available_node(last):
         return False
-    service = context.service
-    return last.version >= service.spec_revision or (is_retried(last, service) and not context.is_outdated(last))
+    service, versions = context.service, context.versions
+    return last.version >= service.spec_revision or (is_retried(last, service) and not versions.is_outdated(last))
 
 
 def _belongs_to_update(context: ServiceContext, task: Task) -> bool:
@@ -195,4 +195,4 @@ def _predecessors(context: ServiceContext, tasks: Sequence[Task], head: Task) ->
     """
     if head.spec_version != context.service.spec_version:
         return []
-    return [task for task in tasks if task.desired_state is not TaskState.REMOVE and context.is_outdated(task)]
+    return [task for task in tasks if task.desired_state is not TaskState.REMOVE and context.versions.is_outdated(task)]

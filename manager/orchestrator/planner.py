@@ -60,7 +60,7 @@ def reconcile_slot(
     replica is missing.
     """
     is_held = desired.state is DesiredSlotState.HELD
-    if context.awaits_first_stage:
+    if context.versions.awaits_first_stage:
         if progress is not None:
             progress.record(context, slot, tasks, SlotPlan() if is_held else None)
         return SlotReconcileResult(slot)
@@ -71,14 +71,14 @@ def reconcile_slot(
         groups = tuple(vacate_slot(slot, tasks, desired))
         if desired.state is DesiredSlotState.LEFT:
             groups = _leave_slot(context, slot, lanes)
-        stops = desired.state is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.is_stopping, tasks)))
+        stops = desired.state is DesiredSlotState.EMPTY and (bool(groups) or any(map(context.nodes.is_stopping, tasks)))
         return SlotReconcileResult(slot, groups, stops, *context.next_ruling(tasks))
     is_new = is_free(lanes.main)
     if not is_new:
         plan = _plan_used_slot(context, lanes.main)
         if members is not None:
             plan = members.guard(slot, lanes.main, plan)
-    elif context.desired_version(slot.iteration):
+    elif context.versions.desired(slot.iteration):
         plan = _plan_first_task(context, slot, lanes.main)
     else:
         plan = SlotPlan()
@@ -86,7 +86,9 @@ def reconcile_slot(
         plan = _with_rollout_lanes(context, lanes, plan)
     if len(tasks) > 1 and not context.is_job:
         plan.actions += mark_former_exits(lanes)
-    if progress is not None and (not is_new or context.stage is not RolloutStage.NONE or context.monitors_new_slots):
+    if progress is not None and (
+        not is_new or context.stage is not RolloutStage.NONE or context.versions.monitors_new_slots
+    ):
         progress.record(context, slot, tasks, plan)
     ruling_at, awaits_data = context.next_ruling(tasks)
     groups = (lanes.to_actions(slot, plan),) if plan.actions else ()
@@ -130,10 +132,10 @@ def _plan_exit_of_kept_task(context: ServiceContext, tasks: Sequence[Task], kept
 
 def _plan_first_task(context: ServiceContext, slot: SlotId, tasks: Sequence[Task]) -> SlotPlan:
     """Plan the first task of a free slot. It waits for any recently removed task in that slot to stop."""
-    waits = any(context.is_stopping(task) for task in tasks)
+    waits = any(context.nodes.is_stopping(task) for task in tasks)
     desired = TaskState.READY if waits else TaskState.RUNNING
     after = tasks[-1].created_at if tasks else 0.0
-    return SlotPlan([StartTask(slot, context.desired_version(slot.iteration), desired, after=after)], waits)
+    return SlotPlan([StartTask(slot, context.versions.desired(slot.iteration), desired, after=after)], waits)
 
 
 def _with_rollout_lanes(context: ServiceContext, lanes: SlotLanes, main: SlotPlan) -> SlotPlan:

@@ -99,14 +99,16 @@ class UpdateProgressTracker:
         if status is not None:
             context.symptoms.record(status.symptoms)
             plan.wake(status.due_at)
-        if plan.starts_task and (context.monitors_new_slots if status is None else _is_unproven(status, remaining)):
+        if plan.starts_task and (
+            context.versions.monitors_new_slots if status is None else _is_unproven(status, remaining)
+        ):
             status = SlotUpdateStatus(SlotUpdatePhase.SWITCHING, since=context.now)
         self.rollout.put(slot_id, status, context.now)
 
     def next_step(
         self, context: ServiceContext, get_tasks: SlotTasksLookup, members: MemberGuard | None = None
     ) -> ServiceReconcileStep:
-        if context.awaits_first_stage:
+        if context.versions.awaits_first_stage:
             plan = plan_start(context, [get_tasks(slot) for slot in self._held])
         elif members is not None and not context.stage.is_gated:
             plan = self._plan_members(context, members)
@@ -193,7 +195,7 @@ class JobProgressTracker:
         for run in open_runs(context.service) if not self.counts.is_stopping else ():
             total = run.total or mode.total_completions
             if mode.kind.is_global:
-                nodes = sorted(desired_node_ids(context.placement(run.iteration), context.nodes()))
+                nodes = sorted(desired_node_ids(context.versions.placement(run.iteration), context.nodes.all()))
                 total = len(nodes)
                 new = self.counts.missing(SlotId(node_id=node_id, iteration=run.iteration) for node_id in nodes)
             else:
@@ -210,17 +212,17 @@ class JobProgressTracker:
     def _start(self, context: ServiceContext, slots: Sequence[SlotId]) -> Iterator[SlotActions]:
         for slot in slots:
             self.counts.put(slot, JobSlotStage.ACTIVE)
-            yield SlotPlan([StartTask(slot, context.desired_version(slot.iteration))]).to_actions(slot, ())
+            yield SlotPlan([StartTask(slot, context.versions.desired(slot.iteration))]).to_actions(slot, ())
 
 
 def _closed_slot_stage(context: ServiceContext, run: Run | None, tasks: Sequence[Task]) -> JobSlotStage | None:
     """Return the stage of a job's slot that gets no new task, as in a run that has ended or on a node that is down."""
     if run is None or not tasks:
         return None
-    running = [task for task in tasks if task.occupies_node and not context.is_lost(task)]
+    running = [task for task in tasks if task.occupies_node and not context.nodes.is_lost(task)]
     if running and is_replaced(context.service, run):
         return JobSlotStage.STOPPING
-    if run.is_active and any(task.is_wanted and context.ruling(task).is_waiting for task in running):
+    if run.is_active and any(task.is_wanted and context.nodes.ruling(task).is_waiting for task in running):
         return JobSlotStage.ACTIVE
     if run.state is not RunState.FAILED:
         return None

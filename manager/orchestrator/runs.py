@@ -138,12 +138,12 @@ def job_stage(context: ServiceContext, tasks: Sequence[Task], plan: SlotPlan) ->
     Only the last attempt counts: a result that arrives after a retry has started is ignored.
     """
     after = split_slot(context.service, plan.preview(tasks)).main
-    is_running = any(task.is_wanted and not context.is_lost(task) for task in after)
+    is_running = any(task.is_wanted and not context.nodes.is_lost(task) for task in after)
     if plan.starts_task or plan.wake_at < math.inf or is_running:
         return JobSlotStage.ACTIVE, ""
     last = after[-1]
     if has_result(last):
         return JobSlotStage.COMPLETE, ""
     if last.is_wanted:
-        return JobSlotStage.FAILED, context.eviction_reason(last)
+        return JobSlotStage.FAILED, context.nodes.eviction_reason(last)
     return JobSlotStage.FAILED, last.error or last.desired_reason or last.message

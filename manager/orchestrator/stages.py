@@ -71,10 +71,11 @@ def plan_start(context: ServiceContext, slots: Sequence[Sequence[Task]]) -> Upda
     if is_rollback(service):
         return UpdatePlan(rollout_status=rollout_status, is_over=True)
     is_new = not stored.stable_version if stored.stage.is_gated else service.spec_version == 1 and not any(slots)
-    stable = stored.stable_version if stored.stage.is_gated else context.previous_version
+    stable = stored.stable_version if stored.stage.is_gated else context.versions.previous
     rollout_status = replace(rollout_status, stable_version=stable, rollback_reason="")
     # Skip the stages for a return to the stable template, or a change of placement alone: there is nothing to test.
-    if not (is_new or (stable and context.has_other_template(stable))) or not context.has_rollout_stages:
+    needs_test = is_new or (stable and context.versions.has_other_template(stable))
+    if not needs_test or not context.versions.has_rollout_stages:
         return UpdatePlan(rollout_status=rollout_status, is_over=True)
     # Until the promotion, new tasks run the stable version, so that version must not count as retired.
     if stable:
@@ -137,7 +138,7 @@ def _plan_interruption(context: ServiceContext) -> UpdatePlan | None:
         return UpdatePlan(status=paused, is_over=True)
     if context.stage is RolloutStage.NONE:
         return None
-    if context.is_paused:
+    if context.versions.is_paused:
         return UpdatePlan(is_over=True)
     if rollout_status.paused_at:
         since = rollout_status.since + max(0.0, context.now - rollout_status.paused_at)
@@ -260,7 +261,7 @@ def _roll_back(context: ServiceContext, reason: str, failure: Reason) -> UpdateP
     """Restore the stable spec, or pause if there is none."""
     service = context.service
     is_new = context.stage is not RolloutStage.NONE and not service.release.stable_version
-    if is_new or not context.previous_version:
+    if is_new or not context.versions.previous:
         return _pause(service, reason, failure)
     message = f"update rolled back: {reason}"
     status = UpdateStatus(state=UpdateState.ROLLBACK_STARTED, started_at=service.updated_at, message=message)
@@ -288,8 +289,8 @@ def _has_standby(context: ServiceContext, tasks: Sequence[Task]) -> bool:
         task.is_endpoint
         and is_retired(service, task)
         and task.spec_version not in service.release.unpromoted_versions
-        and not context.is_lost(task)
-        and not context.is_outdated(task)
+        and not context.nodes.is_lost(task)
+        and not context.versions.is_outdated(task)
         for task in tasks
     )
 

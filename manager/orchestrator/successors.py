@@ -43,7 +43,7 @@ class Succession(NamedTuple):
 
 def find_succession(context: ServiceContext, newest: Task) -> Succession:
     """Apply the restart policy to a slot's newest task."""
-    replacement, is_current = plan_replacement(context, newest), not context.is_outdated(newest)
+    replacement, is_current = plan_replacement(context, newest), not context.versions.is_outdated(newest)
     has_completed = is_current and newest.state is TaskState.COMPLETE
     if is_current and is_retried(newest, context.service):
         retry = _follow(context, newest, RestartDecision(replacement.hold_until, 0, 0, 0.0))
@@ -71,7 +71,7 @@ def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
     A failed smoke test counts as a failed start, so that a slot gets only one second try. A task that has become stable
     has ended its series of restarts.
     """
-    is_same = context.replacement_version(newest) == newest.spec_version
+    is_same = context.versions.for_replacement(newest) == newest.spec_version
     hold_until = restart_delay_end(newest, context.service.spec.restart, context.now) if is_same else 0.0
     has_failed = has_failed_smoke_test(newest)
     is_stable = newest.ready and time_since_start_allowed_s(newest, context.now) >= BACKOFF_RESET_S
@@ -82,7 +82,7 @@ def plan_replacement(context: ServiceContext, newest: Task) -> StartTask:
 def _follow(context: ServiceContext, newest: Task, restart: RestartDecision) -> StartTask:
     """Return the task after `newest`. A task of another version starts with fresh restart counters."""
     first = StartTask(
-        newest.slot_id, context.replacement_version(newest), hold_until=restart.hold_until, after=newest.created_at
+        newest.slot_id, context.versions.for_replacement(newest), hold_until=restart.hold_until, after=newest.created_at
     )
     if first.spec_version != newest.spec_version:
         return first

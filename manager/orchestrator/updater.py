@@ -223,16 +223,16 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     start-first: the old task serves until the new one has proved healthy.
     """
     plan = SlotPlan()
-    holders = context.live_tasks(tasks)
+    holders = context.nodes.live_tasks(tasks)
     # If two tasks are serving, keep the older task. The newer task is not trusted yet, or the older task would already
     # have been stopped. But do not prefer an older task that is leaving its node, since this pass may be stopping it.
     running = [task for task in holders if task.state is TaskState.RUNNING]
-    serving = sorted((task for task in running if task.is_endpoint), key=context.is_leaving)
+    serving = sorted((task for task in running if task.is_endpoint), key=context.nodes.is_leaving)
     kept = next(iter(serving), running[-1] if running else None)
     for task in reversed(holders):
         if task is not kept:
-            plan.stop(task, context.replacement_reason(task, context.service.spec_version))
-    must_wait = read_slot(context, tasks).is_occupied if kept is None else context.is_stop_first(kept)
+            plan.stop(task, context.versions.replacement_reason(task, context.service.spec_version))
+    must_wait = read_slot(context, tasks).is_occupied if kept is None else context.versions.is_stop_first(kept)
     plan.start(plan_replacement(context, tasks[-1]), awaits_predecessor=must_wait)
     return plan
 
@@ -240,10 +240,10 @@ def switch_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
 def retry_slot(context: ServiceContext, tasks: Sequence[Task]) -> SlotPlan:
     """Replace a slot's new task, which has missed the deadline. That counts as a failed start, so it happens once."""
     plan, head = SlotPlan(), tasks[-1]
-    older = context.live_tasks(tasks[:-1])
+    older = context.nodes.live_tasks(tasks[:-1])
     if head.is_wanted and older:
         reason = f"not ready within {format_deadline(context.service)}"
         plan.stop(head, ": ".join(filter(None, (reason, head.readiness_problem))))
         successor = replace(plan_replacement(context, head), restarts=head.restarts + 1)
-        plan.start(successor, awaits_predecessor=any(map(context.is_stop_first, older)))
+        plan.start(successor, awaits_predecessor=any(map(context.versions.is_stop_first, older)))
     return plan

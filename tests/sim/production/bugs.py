@@ -19,8 +19,8 @@ from swarmpy.manager.dispatcher.clones import CloneGuard
 from swarmpy.manager.operations import arbiter, holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.orchestrator import judge, outlook, service_context
+from swarmpy.manager.orchestrator.node_facts import NodeFacts
 from swarmpy.manager.orchestrator.proof import VersionProof
-from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import NodeRebootPlanner
 from swarmpy.manager.scheduler import loop as scheduler_loop
@@ -341,7 +341,7 @@ BUGS = {
         seed=10_000,
     ),
     "workers that fall silent together lose all their tasks": Bug(
-        (Patch(ServiceContext, "_is_needed", always(True)),),
+        (Patch(NodeFacts, "_is_needed", always(True)),),
         needed={"cut_most_workers"},
         symptom="rule 23: .* had a reachable replica",
         seed=10_000,
@@ -407,7 +407,7 @@ BUGS = {
         seed=60_000,
     ),
     "tasks stay on a node whose disk has failed": Bug(
-        (Patch(ServiceContext, "moves_for_fault", always(False)),),
+        (Patch(NodeFacts, "moves_for_fault", always(False)),),
         needed=set(),
         symptom="rule 80: .* have not left",
         seed=80_000,
