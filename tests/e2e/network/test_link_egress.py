@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import blocking_until
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link.links import NetworkLinkManager
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
@@ -102,14 +102,11 @@ def test_recreated_namespace_gets_a_new_link(host: Host) -> None:
 
 
 def test_sysctls_apply_only_to_the_task(host: Host) -> None:
-    task = host.links.make_namespace("task1", {"net.core.somaxconn": "77", "net.ipv4.ip_default_ttl": "9"})
-    read = open_in(task, lambda: Path("/proc/sys/net/core/somaxconn").read_text())
-    assert read == "77\n"
-    assert Path("/proc/sys/net/core/somaxconn").read_text() != "77\n"
-    for name, value in (("kernel.hostname", "x"), ("net/../kernel/hostname", "x"), ("net.core.nothing", "1")):
-        with pytest.raises(SwarmError, match="sysctl") as refused:
-            host.links.make_namespace("task1", {name: value})
-        assert refused.value.code is Code.INVALID_ARGUMENT
+    setting = Path("/proc/sys/net/ipv4/ip_unprivileged_port_start")
+    open_in(host.namespace, lambda: setting.write_text("1024"))
+    task = host.links.make_namespace("task1")
+    assert open_in(task, setting.read_text) == "0\n"
+    assert open_in(host.namespace, setting.read_text) == "1024\n"
 
 
 def test_two_nodes_on_one_host_have_different_subnets(host: Host, tmp_path: Path) -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from pathlib import Path
@@ -80,20 +80,11 @@ class NetworkLinkManager:
 
     # -- namespaces ---------------------------------------------------------------------------------------------
 
-    def make_namespace(self, task_id: str, settings: Mapping[str, str] | None = None) -> Path:
-        """Create a task's network namespace, with only a loopback interface, and return its pin path.
-
-        Args:
-            settings: `net.*` sysctls to set in the namespace.
-
-        Raises:
-            SwarmError: INVALID_ARGUMENT if a sysctl is not namespaced or its value is invalid.
-        """
-        wanted = dict(settings or {})
-        sysctl.check(wanted)
+    def make_namespace(self, task_id: str) -> Path:
+        """Create a task's network namespace, with only a loopback interface, and return its pin path."""
         path = self._config.namespace(task_id)
         namespace.pin(path)
-        namespace.open_in(path, lambda: _set_up(wanted))
+        namespace.open_in(path, _set_up)
         return path
 
     def remove_namespace(self, task_id: str) -> None:
@@ -194,8 +185,7 @@ class NetworkLinkManager:
         self._egress.clear()
 
 
-def _set_up(settings: Mapping[str, str]) -> None:
+def _set_up() -> None:
     sysctl.write(sysctl.TASK_DEFAULTS, missing_ok=True)
-    sysctl.write(settings)
     with RtnetlinkSocket() as here:
         here.run(messages.set_link(_LOOPBACK, "bring the loopback up", up=True))

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import re
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -12,8 +11,6 @@ from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.worker.machine.transient_errors import retryable_for_errno
 
 _ROOT: Final = Path("/proc/sys")
-# As in sysctl(8), use slashes as separators if a component contains dots (such as the interface `eth0.5`).
-_NAME: Final = re.compile(r"net[./][\w-]+(?:[./][\w./:-]+)?")
 
 TASK_DEFAULTS: Final[Mapping[str, str]] = {
     # Disable IPv6 on new interfaces. The loopback keeps ::1.
@@ -35,19 +32,10 @@ ARP_TABLE_LIMITS: Final[Mapping[str, int]] = {
 """
 
 
-def check(settings: Mapping[str, str]) -> None:
-    """Validate that all sysctl names are network-namespaced.
-
-    Raises:
-        SwarmError: INVALID_ARGUMENT if a name is not under `net.`, or escapes it with `..`.
-    """
-    for name in settings:
-        if not _NAME.fullmatch(name) or ".." in name:
-            raise invalid(f"the sysctl {name!r} is not network-namespaced: only net.* can be set here")
-
-
 def write(settings: Mapping[str, str], *, missing_ok: bool = False) -> None:
     """Set sysctls, named with dots or slashes, in this thread's namespace.
+
+    As in sysctl(8), use slashes as separators if a component contains dots (such as the interface `eth0.5`).
 
     Args:
         missing_ok: skip those that this kernel does not have.

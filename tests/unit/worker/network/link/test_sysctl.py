@@ -6,20 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import SwarmError
 from swarmpy.worker.network.link import sysctl
-
-
-@pytest.mark.parametrize("name", ["net.core.somaxconn", "net/ipv4/conf/eth0.5/rp_filter", "net.ipv4.ip_forward"])
-def test_namespaced_sysctls_are_accepted(name: str) -> None:
-    sysctl.check({name: "1"})
-
-
-@pytest.mark.parametrize("name", ["kernel.msgmax", "net", "net/../kernel/panic", "network.x", "", "net.ipv4/../x"])
-def test_other_sysctls_are_rejected(name: str) -> None:
-    with pytest.raises(SwarmError, match=r"only net\.\*") as refused:
-        sysctl.check({name: "1"})
-    assert refused.value.code is Code.INVALID_ARGUMENT
 
 
 def test_limits_are_raised_and_never_lowered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
