@@ -55,7 +55,7 @@ from swarmpy.manager.store.tables import (
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_awaited
-from swarmpy.model.absence import TaskFate, node_absence
+from swarmpy.model.absence import TaskFate
 from swarmpy.model.deploys import DeployResult
 from swarmpy.model.failures import is_crash, recent_failures
 from swarmpy.model.first_start import half_initialized_tasks
@@ -63,6 +63,7 @@ from swarmpy.model.helper_services import is_helper
 from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.node import Node, NodeSpec, is_reachable
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.reboot import RebootStep
 from swarmpy.model.rollout_progress import awaited_action, awaits_hook
 from swarmpy.model.rollout_status import RolloutAction, RolloutRequest

@@ -21,7 +21,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import Network, NetworkRow, to_network_row
+from swarmpy.model.network import Network, NetworkRow
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.node import Node, is_reachable
 from swarmpy.model.required_capabilities import network_capability
 from swarmpy.model.spec import NetworkAttachment

@@ -41,10 +41,11 @@ from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.volumes.image_volumes import keep_engine_data, keep_legacy_volumes
+from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.model.helper_services import helped_name, is_helper
 from swarmpy.model.hook import HookState, is_hook_job
 from swarmpy.model.image_volumes import inherited_paths, with_image_volumes
+from swarmpy.model.old_formats import dropped_legacy_paths
 from swarmpy.model.restrictions import keep_restrictions
 from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.service import (
@@ -265,8 +266,8 @@ def replace_spec(
         number = service.spec_version + 1
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)
-        changed = keep_legacy_volumes(tx, changed, service.spec)
-        changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, changed.image_volumes))
+        paths = dict.fromkeys((*changed.image_volumes, *dropped_legacy_paths(changed.spec, service.spec)))
+        changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, paths))
         if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes)

@@ -38,7 +38,7 @@ from swarmpy.model.health_policy import HealthPolicy
 from swarmpy.model.hook import is_hook_job
 from swarmpy.model.image_volumes import for_worker, is_image_volume
 from swarmpy.model.local_restart import LocalRestartPolicy, local_restart_policy
-from swarmpy.model.network import to_network_row
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.run_once import may_run_once
 from swarmpy.model.service import ServiceVersion
 from swarmpy.model.spec import STACK_LABEL

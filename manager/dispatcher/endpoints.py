@@ -31,7 +31,8 @@ from swarmpy.model.endpoints import (
 )
 from swarmpy.model.hostnames import first_hostname, task_hostname
 from swarmpy.model.mounts import is_per_task
-from swarmpy.model.network import PREDEFINED, to_network_row
+from swarmpy.model.network import PREDEFINED
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.node import Node
 from swarmpy.model.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.service import Service

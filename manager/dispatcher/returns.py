@@ -15,8 +15,9 @@ from typing import Final
 from swarmpy.manager.policy.overlap import must_not_overlap
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import may_run_tasks, node_absence
+from swarmpy.model.absence import may_run_tasks
 from swarmpy.model.node import Capability, Node
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 

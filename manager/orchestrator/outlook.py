@@ -13,13 +13,13 @@ from typing import NamedTuple
 
 import msgspec
 
-from swarmpy import stored_reasons
 from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S, Departure, Urgency, find_departure
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.successors import Succession, find_healing_succession, find_succession
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.manager.volumes.hostnames import effective_hostname
+from swarmpy.model import old_formats
 from swarmpy.model.node import is_reachable
 from swarmpy.model.restart import restart_delay_end
 from swarmpy.model.states import TaskState
@@ -178,7 +178,7 @@ def _must_make_way(context: ServiceContext, task: Task, head: Task, *, stops_fir
         return stops_first and _needs_capacity_of(context, task, head) and context.versions.fits_placement(task.node_id)
     if context.nodes.needs_repair(head.node_id) or context.nodes.is_on_down_node(head):
         return False
-    reason = head.status_reason or stored_reasons.status_reason(head.error, head.not_ready_reason)
+    reason = head.status_reason or old_formats.status_reason(head.error, head.not_ready_reason)
     needs_resource = reason == Reason.HELD_BY_OTHER_TASK or needs_space(context, head)  # such as a port or a GPU
     return (head.node_id == task.node_id and needs_resource) or (stops_first and head.state >= TaskState.READY)
 

@@ -22,7 +22,7 @@ from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import node_absence
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.restart import is_excused_loss
 from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState

@@ -8,8 +8,8 @@ from collections import defaultdict
 from typing import Final
 
 from swarmpy.manager.store.commit import RowChange
-from swarmpy.model.absence import node_absence
 from swarmpy.model.node import Node
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.service import Service
 from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import Availability, TaskState

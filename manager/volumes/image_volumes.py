@@ -13,20 +13,16 @@ from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
-from swarmpy.model.engines import is_scratch
 from swarmpy.model.hook import is_hook_job, owner_name
 from swarmpy.model.image_volumes import (
     MAX_IMAGE_VOLUMES,
     add_image_volumes,
     can_keep_volumes,
     engine_volumes,
-    own_volumes,
-    uncovering_paths,
-    with_image_volumes,
 )
 from swarmpy.model.mounts import normalize_path
 from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
 
@@ -89,18 +85,6 @@ def _stopped_misplaced_tasks(view: StoreView, before: ServiceVersion, version: S
                 yield replace(task, state=TaskState.REJECTED, error=reason, not_ready_reason=reason)
             else:
                 yield replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason)
-
-
-def keep_legacy_volumes(view: StoreView, service: Service, before: ServiceSpec) -> Service:
-    """Return `service` with the data volumes that release 0.5.0 added to its old spec, if the new spec lacks them.
-
-    They are kept as image volumes, the automatic volumes for an image's `VOLUME` paths.
-    """
-    dropped = own_volumes(before).keys() - own_volumes(service.spec).keys() - uncovering_paths(service.spec.task)
-    paths = sorted(path for path in dropped if not is_scratch(path))
-    if with_image_volumes(service.spec, paths) is service.spec:
-        return service
-    return replace(service, image_volumes=tuple(dict.fromkeys((*service.image_volumes, *paths))))
 
 
 def keep_engine_data(tx: Transaction, service: Service) -> Service:

@@ -15,12 +15,12 @@ from swarmpy.client.progress import INITIALIZING, OUTDATED, Progress, SlotProgre
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
 from swarmpy.client.rollout_reports import hook_output, rollback_message, rollout_lines
-from swarmpy.model.absence import node_absence
 from swarmpy.model.desired_slots import desired_node_ids
 from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.host_programs import describe_faults
 from swarmpy.model.members import describe_wait
 from swarmpy.model.node import Node
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.required_capabilities import blocking_faults
 from swarmpy.model.retries import describe_given_up, is_retried
 from swarmpy.model.rollout_progress import (

@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.preparation import resolve_images
+from swarmpy.model.old_formats import keep_legacy_volumes
 from swarmpy.model.service import Service
 from swarmpy.stack.compose_defaults import with_restart_default
-from swarmpy.stack.legacy_volumes import keep_legacy_volumes
 
 if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver

@@ -25,6 +25,7 @@ from swarmpy.model.network import (
     NetworkSpec,
 )
 from swarmpy.model.node import Node
+from swarmpy.model.old_formats import ipv6_choice
 from swarmpy.model.service import Service
 from swarmpy.model.states import NetworkDriver, TaskState, enum_name
 from swarmpy.model.task import Task
@@ -87,7 +88,7 @@ def network_row(view: NetworkView, *, no_trunc: bool) -> dict[str, Any]:
         "Driver": view.driver,
         "Scope": view.scope,
         "IPv4": view.name not in (HOST, NONE),
-        "IPv6": bool(view.spec.ipv6_choice),
+        "IPv6": bool(ipv6_choice(view.spec)),
         "Internal": view.spec.internal,
         "Labels": sorted_by_key(view.spec.labels),
         "CreatedAt": format_timestamp(view.network.created_at) if view.network else "",
@@ -114,7 +115,7 @@ def network_document(view: NetworkView, containers: Iterable[ContainerAttachment
         "Scope": view.scope,
         "Driver": view.driver,
         "EnableIPv4": view.name not in (HOST, NONE),
-        "EnableIPv6": bool(spec.ipv6_choice),
+        "EnableIPv6": bool(ipv6_choice(spec)),
         "IPAM": {
             "Driver": "default",
             "Options": None,

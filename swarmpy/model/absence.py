@@ -21,6 +21,7 @@ import math
 from typing import Final, NamedTuple
 
 from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.old_formats import node_absence
 from swarmpy.model.spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task
@@ -75,16 +76,6 @@ class SlotData(enum.Enum):
 
 
 UNAFFECTED: Final = FateDecision(TaskFate.UNAFFECTED)
-
-
-def node_absence(node: Node) -> NodeAbsence | None:
-    """Return the absence record of a node that is down; None for other nodes.
-
-    A node that went down before release 0.7.0 has no such record, so one is derived from its last update.
-    """
-    if not node.is_down:
-        return None
-    return node.absence or NodeAbsence(since=node.updated_at)
 
 
 def may_run_tasks(node: Node | None) -> bool:

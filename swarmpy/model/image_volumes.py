@@ -184,18 +184,6 @@ def volume_name(stack: str, service: str, path: str) -> str:
     return f"{service}-{word}-{sha256(owner.encode()).hexdigest()[:_HASH_LENGTH]}"
 
 
-def own_volumes(spec: ServiceSpec) -> dict[str, Mount]:
-    """Return the mounts that are named like the automatic volumes for an image's `VOLUME` paths, by path.
-
-    Only release 0.5.0 stored such mounts in a spec.
-    """
-    stack = spec.labels.get(STACK_LABEL, "")
-    mounts = (
-        (normalize_path(mount.target), mount) for mount in spec.task.container.mounts if STACK_LABEL in mount.labels
-    )
-    return {path: mount for path, mount in mounts if mount.source == volume_name(stack, spec.name, path)}
-
-
 def _is_ready_made_replica(spec: ServiceSpec) -> bool:
     return is_single_replica(spec) and not is_swarm_image(spec.task.container.image)
 

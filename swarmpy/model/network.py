@@ -79,11 +79,6 @@ class NetworkSpec(Model, frozen=True):
     ipv6: bool | None = None
 
     @property
-    def ipv6_choice(self) -> bool | None:
-        """The user's IPv6 setting. Releases up to 0.6.0 recorded it only in the raw API request, `given`."""
-        return True if self.ipv6 is None and '"EnableIPv6": true' in self.given else self.ipv6
-
-    @property
     def is_encrypted(self) -> bool:
         return ENCRYPTED in self.options
 
@@ -188,27 +183,6 @@ def derive_mac_address(address: "IPv4Address") -> str:
 def requested_mtu(spec: NetworkSpec) -> int:
     """Return the MTU that the user wants, in bytes; 0 leaves it to the nodes."""
     return int(spec.options.get(MTU) or spec.options.get(DOCKER_MTU) or 0)
-
-
-def to_network_row(network: Network) -> NetworkRow:
-    """Convert an allocated network to the form that is sent to nodes."""
-    spec = network.spec
-    return NetworkRow(
-        id=network.id,
-        name=network.name,
-        subnet=network.subnet,
-        # If the user gave no LAN subnet, there is no router at the allocated gateway address.
-        gateway="" if spec.is_lan and not spec.subnet else network.gateway,
-        vni=network.vni,
-        mtu=requested_mtu(spec),
-        internal=spec.internal,
-        local=spec.driver is NetworkDriver.BRIDGE,
-        encrypted=spec.is_encrypted,
-        parent=spec.options.get(PARENT, "") if spec.is_lan else "",
-        macvlan_mode=spec.options.get(MACVLAN_MODE, MACVLAN_MODES[0]) if spec.is_lan else "",
-        config_from=spec.config_from,
-        ipv6=spec.ipv6_choice,
-    )
 
 
 def apply_config_network(spec: NetworkSpec, configuration: NetworkSpec) -> NetworkSpec:

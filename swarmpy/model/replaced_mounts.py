@@ -14,8 +14,9 @@ from pathlib import PurePosixPath
 from msgspec.structs import replace
 
 from swarmpy.model.engines import is_scratch
-from swarmpy.model.image_volumes import own_volumes, volume_name
+from swarmpy.model.image_volumes import volume_name
 from swarmpy.model.mounts import is_per_task, node_directory, normalize_path, writable_mounts
+from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.payloads import archives, writable_archives
 from swarmpy.model.renames import is_per_service
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
@@ -86,7 +87,7 @@ def has_disposable_data(spec: ServiceSpec) -> bool:
 
 def _is_deliberate(before: ServiceSpec, old: Mount, new: Storage) -> bool:
     if new.mount is None:
-        is_undeclared = PROJECT_PATH_LABEL in old.labels or old in own_volumes(before).values()
+        is_undeclared = PROJECT_PATH_LABEL in old.labels or old in legacy_volumes(before).values()
         return new.read_only and not old.read_only and (old.type is MountType.BIND or is_undeclared)
     if new.mount.type is not MountType.VOLUME or node_directory(new.mount):
         return is_scratch(new.target)

@@ -10,8 +10,9 @@ from dataclasses import replace
 
 from swarmpy.errors import Problem
 from swarmpy.model import renames
-from swarmpy.model.image_volumes import own_volumes, with_image_volumes
+from swarmpy.model.image_volumes import with_image_volumes
 from swarmpy.model.mounts import node_directory
+from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
@@ -60,7 +61,7 @@ def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collec
     if not renames.has_same_image(old, new) or new.mode.kind.is_job:
         return
     # The new service gets image volumes of its own.
-    for mount, storage in replaced_mounts(old, with_image_volumes(new, own_volumes(old))):
+    for mount, storage in replaced_mounts(old, with_image_volumes(new, legacy_volumes(old))):
         directory = "" if storage.mount is None else node_directory(storage.mount)
         if not directory or (directory in empty_directories and directory != node_directory(mount)):
             yield mount

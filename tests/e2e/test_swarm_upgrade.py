@@ -283,7 +283,9 @@ class Admin:
     async def run(self, command: str, status: int = 0) -> str:
         program, *args = shlex.split(command)
         if program == "pipx":
-            self.version = {f"git+file://localhost$PWD@{RELEASES[LAST_LEVEL]}": LAST_RELEASE, ".": __version__}[args[-1]]
+            self.version = {f"git+file://localhost$PWD@{RELEASES[LAST_LEVEL]}": LAST_RELEASE, ".": __version__}[
+                args[-1]
+            ]
             return ""
         args = [str(self._archives[self.version]) if word == "--assemble" else word for word in args]
         cli = (str(self._home / self.version / "current/bin" / program), "--state-dir", str(self._node.state_dir))

@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import coverage
 from swarmpy.manager.store.tables import BACKUPS, SERVICES
-from swarmpy.model.image_volumes import for_one_replica, own_volumes, volume_name, with_image_volumes
+from swarmpy.model.image_volumes import for_one_replica, volume_name, with_image_volumes
+from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec import ServiceMode
 from swarmpy.model.states import Availability, Defaults, FailureAction, UpdateState
 from tests.sim import test_companions
@@ -111,7 +112,7 @@ async def test_dump_is_reported_if_the_data_is_in_an_image_volume_below_its_volu
 @scenario
 async def test_volume_of_release_0_5_goes_to_the_first_of_several_replicas(world):
     await world.start(replace(app(), task=for_one_replica(with_image_volumes(app(), ["/state"]).task, 1)))
-    assert own_volumes(world.cluster.service(APP).spec) and not world.cluster.service(APP).image_volumes
+    assert legacy_volumes(world.cluster.service(APP).spec) and not world.cluster.service(APP).image_volumes
     await world.change(APP, task=app().task, mode=ServiceMode(replicas=2))
     await world.assert_has_every_write(world.other)
     assert sorted(one.volumes for one in world.cluster.serving(APP)) == [[STATE], [f"{STATE}-2"]]

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
-from swarmpy import stored_reasons
+from swarmpy.model import old_formats
 from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.task import TaskStatus
@@ -221,7 +221,7 @@ def recover_task(
     runtime = record.assignment.version.task.runtime
     status = record.status
     if not status.reason:  # the record may be from an older release
-        reason = stored_reasons.status_reason(status.error, status.not_ready_reason)
+        reason = old_formats.status_reason(status.error, status.not_ready_reason)
         status = msgspec.structs.replace(status, reason=reason.value)
     tracked = TrackedTask(record.assignment, status, record.boot_id, record.data_addr, removed=record.removed)
     tracked.acknowledged = record.assignment.local

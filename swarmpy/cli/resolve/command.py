@@ -19,6 +19,7 @@ from swarmpy.cli.resolve.matching import SWARM_DOMAIN, DnsQueryOrigin, candidate
 from swarmpy.cli.resolve.targets import container_target, service_target
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.old_formats import ipv6_choice
 from swarmpy.model.states import NetworkDriver
 
 if TYPE_CHECKING:
@@ -124,7 +125,7 @@ async def _resolve_from_task(client: Client, name: str, ref: str) -> DnsLookupRe
         response, _ = await client.tasks.ask_name_server(task.id, encode_query(name, "AAAA"))
         answer = answer._replace(ipv6_addresses=parse_response(response).ipv6_addresses)
         specs = [network.spec for network in await client.networks.list() if network.id in networks]
-        has_ipv6 = any(spec.ipv6_choice and not spec.internal for spec in specs)
+        has_ipv6 = any(ipv6_choice(spec) and not spec.internal for spec in specs)
     return DnsLookupResult(
         name,
         answer,

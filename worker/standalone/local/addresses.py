@@ -8,7 +8,8 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.model.network import Network, NetworkSpec, is_network_mode, to_network_row
+from swarmpy.model.network import Network, NetworkSpec, is_network_mode
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.subnets import check_address
 from swarmpy.reasons import Reason

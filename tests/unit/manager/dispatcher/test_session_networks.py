@@ -11,8 +11,9 @@ from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.attachment import ContainerAttachment
 from swarmpy.model.cluster import Cluster
-from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec, to_network_row
+from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
 from swarmpy.model.network_keys import KeyRing, NetworkKey
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.spec import NetworkAttachment
 from swarmpy.model.states import TaskState
 from swarmpy.model.task import Task

@@ -14,13 +14,13 @@ from swarmpy.model.image_volumes import (
     unnamed_data_paths,
     with_image_volumes,
 )
+from swarmpy.model.old_formats import keep_legacy_volumes
 from swarmpy.model.service import Service
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.template import task_template
 from swarmpy.model.validate import validate_service
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse
-from swarmpy.stack.legacy_volumes import keep_legacy_volumes
 
 DATA = "/var/lib/db/data"
 START_FIRST = "update_config: {order: start-first}"

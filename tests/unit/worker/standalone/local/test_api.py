@@ -14,7 +14,8 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import NetworkRow, NetworkSpec, to_network_row
+from swarmpy.model.network import NetworkRow, NetworkSpec
+from swarmpy.model.network_rows import to_network_row
 from swarmpy.model.spec import NetworkAttachment, TaskSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
