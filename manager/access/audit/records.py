@@ -38,6 +38,7 @@ _BOOKKEEPING_FIELDS: Final = frozenset(
         "update_status",
         "origin",
         "release_request",
+        "baseline",
     }
 )
 
