@@ -21,16 +21,18 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, replica_data
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.access import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
 from swarmpy.model.clones import keep_machine
+from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
 from swarmpy.model.service import Service
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_node_spec
+from swarmpy.model.version_order import version_key
 from swarmpy.model.volume import OWNER_LABEL
 
 DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
@@ -160,11 +162,15 @@ def _check_no_data_is_abandoned(view: StoreView, node: Node) -> None:
 
 
 def _check_promotion(view: StoreView, node: Node) -> None:
-    """Refuse to promote a node that has the data of a service that must not run on managers.
-
-    A drained node may be promoted, since its tasks have already left.
-    """
-    if node.is_drained:
+    """Refuse a node whose manager could not join, or that has the data of a service that must not run on managers."""
+    release = node.description.engine_version
+    is_behind = cluster_level(view) > LAST_LEVEL and version_key(release)[:2] == version_key(LAST_RELEASE)[:2]
+    if node.description.is_outdated or is_behind:
+        raise precondition(
+            f"node {node.name} cannot be promoted: its release, {release}, cannot read the swarm's state. Promote "
+            "another node, or upgrade it first"
+        )
+    if node.is_drained:  # its tasks have already left
         return
     for service in filter(_is_confined, view.all(SERVICES)):
         claims = (data.claim for data in replica_data(view, service.spec) if data.claim.node_id == node.id)

@@ -1,6 +1,8 @@
 """The common part of secrets and configs: their fields, their data versions, and the paths at which tasks see them."""
 
 import posixpath
+from collections.abc import Iterable
+from hashlib import sha256
 from typing import Final
 
 from msgspec.structs import replace
@@ -22,6 +24,7 @@ Its value is the path of that file or directory, relative to the stack file.
 READ_ONLY_ARCHIVE: Final = 0o444
 WRITABLE_ARCHIVE: Final = 0o644
 """The file mode that marks an uploaded file or directory as writable."""
+_DIGEST_LENGTH: Final = 8
 
 
 class DataSpec(Model, frozen=True):
@@ -119,3 +122,14 @@ def mounted_files(container: ContainerSpec) -> tuple[tuple[str, FileReference], 
     return tuple(
         (target_path(reference, directory), reference) for directory, references in sources for reference in references
     )
+
+
+def archive_digest(stack: str, path: str, hidden: Iterable[str], *, read_only: bool) -> str:
+    """Return the digest in the names of the secrets that hold a mount's uploaded files.
+
+    Args:
+        path: the mount's source, relative to the stack file.
+        hidden: the paths below it that other mounts cover.
+        read_only: the mount has `:ro`.
+    """
+    return sha256(repr((stack, path, read_only, sorted(hidden))).encode()).hexdigest()[:_DIGEST_LENGTH]

@@ -9,15 +9,15 @@ from __future__ import annotations
 import enum
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from hashlib import sha256
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from swarmpy.model.helper_services import is_helper
 from swarmpy.model.image_volumes import can_keep_volumes, is_image_volume, unnamed_data_paths
-from swarmpy.model.mounts import local_mounts, normalize_path, normalize_source, requires_its_node
-from swarmpy.model.payloads import READ_ONLY_ARCHIVE, archives, mounted_files
+from swarmpy.model.mounts import local_mounts, normalize_source, requires_its_node
+from swarmpy.model.payloads import archives
+from swarmpy.model.replaced_mounts import is_read_only_by_default
 from swarmpy.model.service import Service
 from swarmpy.model.shared_volumes import SharingServices, shareable_mounts, sharing_services, stays_spread
 from swarmpy.model.spec import ServiceSpec
@@ -80,7 +80,7 @@ def protection_changes(
             effect = "is restarted for a failed health check only where that can help"
             changes.append(ProtectionChange(service, effect, OptOut.HEALTH))
         if paths := ", ".join(_newly_writable_paths(service, sent_paths)):
-            effect = f"gets a writable copy of the files at {paths} from its next deploy on"
+            effect = f"gets a writable copy of the files at {paths} when a deploy next updates it"
             changes.append(ProtectionChange(service, effect, OptOut.SENT_FILES))
     return changes
 
@@ -137,16 +137,7 @@ def _has_health_policy(spec: ServiceSpec) -> bool:
 
 
 def _newly_writable_paths(service: Service, sent_paths: Mapping[str, str]) -> Iterator[str]:
-    """Yield the targets of the sent files that are stored as read-only, although their mount has no `:ro`.
-
-    Only the digest in the secret's name shows whether it has. This recomputes the name that 0.8.0 gives with `:ro`.
-    """
-    container = service.spec.task.container
-    for target, (part, *_) in archives(container).items():
-        if part.mode != READ_ONLY_ARCHIVE or part.source not in sent_paths:
-            continue
-        others = (*(normalize_path(mount.target) for mount in container.mounts), *dict(mounted_files(container)))
-        hidden = sorted({other.removeprefix(f"{target}/") for other in others if other.startswith(f"{target}/")})
-        digest = sha256(repr((service.stack, sent_paths[part.source], True, hidden)).encode()).hexdigest()[:8]
-        if not part.source.rpartition(".")[0].endswith(f"-{digest}"):
+    """Yield the targets of the sent files that are stored as read-only, although their mount has no `:ro`."""
+    for target, (part, *_) in archives(service.spec.task.container).items():
+        if part.source in sent_paths and is_read_only_by_default(service.spec, target, sent_paths[part.source]):
             yield target

@@ -19,14 +19,13 @@ import posixpath
 import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
-from hashlib import sha256
 from typing import Final, NamedTuple
 
 from swarmpy.model import constraints
 from swarmpy.model.host_paths import PathLocations
 from swarmpy.model.mounts import normalize_path
 from swarmpy.model.node import Node
-from swarmpy.model.payloads import mounted_files
+from swarmpy.model.payloads import archive_digest, mounted_files
 from swarmpy.model.service import Service
 from swarmpy.model.spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState
@@ -38,7 +37,6 @@ from swarmpy.stack.key_paths import node_at
 from swarmpy.stack.order import StackService
 from swarmpy.stack.warning_format import join_words
 
-_DIGEST_LENGTH: Final = 8
 _PART_LENGTH: Final = len(".64-999")
 _MAX_NAMES: Final = 3
 
@@ -99,9 +97,8 @@ def archive_name(stack: str, bind: BindMount, relative: str) -> str:
     Args:
         relative: the source's path from the stack file, which is the same in every checkout.
     """
-    identity = repr((stack, relative, bind.mount.read_only, sorted(bind.hidden)))
-    digest = sha256(identity.encode()).hexdigest()[:_DIGEST_LENGTH]
-    readable = f"{stack}_{slug(posixpath.basename(relative))}"[: MAX_DATA_NAME - _PART_LENGTH - _DIGEST_LENGTH - 1]
+    digest = archive_digest(stack, relative, bind.hidden, read_only=bind.mount.read_only)
+    readable = f"{stack}_{slug(posixpath.basename(relative))}"[: MAX_DATA_NAME - _PART_LENGTH - len(digest) - 1]
     return f"{readable}-{digest}"
 
 

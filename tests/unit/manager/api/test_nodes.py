@@ -6,16 +6,19 @@ import asyncio
 from typing import cast
 
 import msgspec
+import pytest
 
+from swarmpy import __version__
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import CLUSTERS, NODES
+from swarmpy.model import features
 from swarmpy.model.cluster import ClusterSpec
 from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
-from tests.support.api import api, cluster_update, expect_error
+from tests.support.api import api, cluster_update, expect_error, set_feature_level
 from tests.support.store import put
 
 
@@ -108,3 +111,25 @@ async def test_token_rotated_during_root_rotation_has_the_new_digest() -> None:
             a.servicer.RotateJoinToken(request, None),
         )
         assert answer.tokens.worker.startswith("SWMTKN-1-" + "1" * 50)
+
+
+@pytest.mark.parametrize(
+    ("release", "level", "is_refused"),
+    [
+        ("0.7.0", features.LAST_LEVEL, True),
+        (features.LAST_RELEASE, features.LAST_LEVEL, False),
+        (features.LAST_RELEASE, features.LEVEL, True),
+        (__version__, features.LEVEL, False),
+    ],
+)
+async def test_a_node_whose_manager_could_not_join_is_not_promoted(release, level, is_refused) -> None:
+    async with api() as a:
+        await set_feature_level(a, level)
+        (node,) = await put(a.store, NODES, Node(id="w", description=NodeDescription(engine_version=release)))
+        spec = to_proto(NodeSpec(role=NodeRole.MANAGER))
+        request = pb.UpdateNodeRequest(request_id="n", node_id=node.id, version=node.version, spec=spec)
+        if is_refused:
+            assert "upgrade it first" in (await expect_error(a.servicer.UpdateNode(request, None))).message
+        else:
+            await a.servicer.UpdateNode(request, None)
+        assert (a.store.view().get(NODES, node.id).spec.role is NodeRole.WORKER) is is_refused

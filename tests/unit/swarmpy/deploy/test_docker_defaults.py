@@ -9,9 +9,11 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import _keep_docker_defaults
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
+from swarmpy.model.cluster import Cluster
 from swarmpy.model.payloads import writable_archives
 from swarmpy.model.shared_volumes import GROUP_LABEL
 from swarmpy.model.states import Defaults, RestartCondition
+from swarmpy.shipping.project_volumes import ProjectVolumePlan
 from swarmpy.spec_diff.diff import replaces_tasks
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
@@ -139,3 +141,22 @@ async def test_adopting_a_docker_swarm_never_turns_the_rules_off(shop, is_finali
     assert not cluster.awaits_protections
     assert cluster.spec.defaults is (Defaults.DOCKER if is_finalized else Defaults.SAFE)
     assert ("for an omitted update order, failure action and restart policy" in out.getvalue()) == is_finalized
+
+
+@pytest.mark.parametrize("path", ["./data", "./data/logs"])
+async def test_the_managers_refuse_the_deploy_in_which_the_last_release_unmounts_a_volume(shop, monkeypatch, path):
+    """With Docker's defaults, that client knows no project volumes, and sends files as read-only without `:ro`."""
+    await shop.deploy("./data:/all", "./data/logs:/logs")
+    await shop.use_docker_defaults(is_finalized=True)
+    commit_all(write_files(shop.root, {"data/logs/logo.svg": "logo"}))
+    before = shop.mounts()
+    with monkeypatch.context() as last_release:
+        last_release.setattr(Cluster, "awaits_protections", True)
+        last_release.setattr("swarmpy.deploy.checks.plan_project_volumes", no_project_volumes)
+        shop.write("./data:/all" if path == "./data" else "./data/logs:/logs")
+        assert "would start with the project's files" in await shop.run(status=1)
+    assert shop.mounts() == before
+
+
+async def no_project_volumes(*_):
+    return ProjectVolumePlan()

@@ -61,7 +61,7 @@ async def test_a_reader_is_listed_with_the_writer_of_its_directory(shop):
 
 async def test_sent_files_are_listed_until_they_are_mounted_read_only(shop):
     read_only = ("./src:/app:ro", "./site.conf:/app/conf:ro")
-    change = "shop_web gets a writable copy of the files at /conf from its next deploy on"
+    change = "shop_web gets a writable copy of the files at /conf when a deploy next updates it"
     assert await deploy_before_finalization(shop, "./site.conf:/conf", *read_only) == [
         change,
         OptOut.SENT_FILES,
