@@ -13,8 +13,8 @@ from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model.host_programs import ProgramUse
 from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.mesh import MeshDriver, NodeMesh
-from swarmpy.model.node import Node
+from swarmpy.model.mesh import MeshDriver
+from swarmpy.model.node import Node, NodeMesh
 
 JOIN_GRACE_S: Final = 30.0
 """How long a node that reports no problem may take to come onto the mesh."""

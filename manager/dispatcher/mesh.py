@@ -20,9 +20,8 @@ from swarmpy.model.mesh import (
     MeshPeer,
     MeshPhase,
     MeshReport,
-    NodeMesh,
 )
-from swarmpy.model.node import Node
+from swarmpy.model.node import Node, NodeMesh
 
 MAX_PROBLEM_LENGTH: Final = 1000
 _PUBLIC_KEY: Final = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")

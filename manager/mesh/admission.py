@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.model.mesh import MIN_UNDERLAY_MTU, MeshPhase, MeshReport, MeshSpec, MeshStatus, NodeMesh
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.mesh import MIN_UNDERLAY_MTU, MeshPhase, MeshReport, MeshSpec, MeshStatus
+from swarmpy.model.node import Capability, Node, NodeMesh
 
 
 class Admissions(NamedTuple):

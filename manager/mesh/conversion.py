@@ -30,8 +30,8 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.cluster import Cluster
 from swarmpy.model.desired_slots import reports_shutdown
-from swarmpy.model.mesh import MeshPhase, MeshStatus, NodeMesh
-from swarmpy.model.node import Node
+from swarmpy.model.mesh import MeshPhase, MeshStatus
+from swarmpy.model.node import Node, NodeMesh
 from swarmpy.model.ping import PingResult
 from swarmpy.model.reboot import NodeReboot, RebootStep
 

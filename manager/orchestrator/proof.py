@@ -24,10 +24,9 @@ from typing import Final
 from swarmpy.manager.policy.baseline import has_moved_to_loopback, is_taking_over, loopback_problem
 from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
-from swarmpy.model.deploys import first_monitor_s
 from swarmpy.model.endpoints import TargetPort
 from swarmpy.model.restart import exited_on_its_own, is_excused_loss, ready_duration_s
-from swarmpy.model.rollout_progress import is_update_open
+from swarmpy.model.rollout_progress import first_monitor_s, is_update_open
 from swarmpy.model.run_once import has_finished_a_batch
 from swarmpy.model.second_tries import EARLY_S
 from swarmpy.model.service import Service

@@ -8,8 +8,16 @@ from typing import Final
 from swarmpy.docker_json.cluster import node_tls
 from swarmpy.docker_json.fragments import Document, generic_rows, resources_document
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.mesh import MeshReport, NodeMesh
-from swarmpy.model.node import RESOURCE_PREFIX, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Node, NodeDescription
+from swarmpy.model.mesh import MeshReport
+from swarmpy.model.node import (
+    RESOURCE_PREFIX,
+    RUNC,
+    RUNTIME_PREFIX,
+    VOLUME_DRIVER_PREFIX,
+    Node,
+    NodeDescription,
+    NodeMesh,
+)
 from swarmpy.model.results import ConsensusMember, RootCertificate
 from swarmpy.model.states import enum_name
 from swarmpy.model.volume import LOCAL

@@ -8,15 +8,9 @@ from swarmpy.model.base import Model
 from swarmpy.model.deploy_run import DeployPhase, DeployRun
 from swarmpy.model.restore_point import DataRestore
 from swarmpy.model.service import SourceRevision
-from swarmpy.model.spec import ServiceSpec, UpdateConfig
 
 MAX_DEPLOYS: Final = 20
 """The number of deploys in a stack's history."""
-NEW_SERVICE_MONITOR_S: Final = 10.0
-"""How long the tasks of a new service must stay up by default.
-
-A server may open its port and crash seconds later, once it has loaded the application.
-"""
 
 
 class DeployResult(enum.IntEnum):
@@ -123,11 +117,6 @@ class StackDeploy(Model, frozen=True):
         """
         names = {service.name for service in self.services}
         return not (self.is_partial and other.is_partial) or any(service.name in names for service in other.services)
-
-
-def first_monitor_s(spec: ServiceSpec) -> float:
-    """Return how long the tasks of a new service must stay up for its deploy to succeed."""
-    return NEW_SERVICE_MONITOR_S if spec.update.monitor_s == UpdateConfig().monitor_s else spec.update.monitor_s
 
 
 def superseded_message(later: StackDeploy) -> str:

@@ -6,10 +6,7 @@
 import enum
 from typing import Final
 
-from msgspec.structs import replace
-
 from swarmpy.model.base import Model
-from swarmpy.model.reboot import NodeReboot
 
 DEFAULT_MESH_PORT: Final = 4788
 """WireGuard's UDP port.
@@ -93,31 +90,6 @@ class MeshReport(Model, frozen=True):
     driver: MeshDriver = MeshDriver.NONE
     address: str = ""
     problem: str = ""
-
-
-class NodeMesh(Model, frozen=True):
-    """A node's place in the mesh, written by the leader's mesh loops.
-
-    Attributes:
-        address: the node's mesh address, which never changes; empty if it has not been admitted yet.
-        public_key: the key that other nodes accept for that address; empty while the node is refused.
-        is_active: the node must use `address` as its data address.
-        former_address: its data address outside the mesh, while the swarm is being converted.
-        problem: why the managers refuse the node, with the fix.
-        turn: the progress of the node's switch to the mesh, which goes through the same steps as a reboot. At the step
-            REBOOTING, the node changes its address.
-    """
-
-    address: str = ""
-    public_key: str = ""
-    is_active: bool = False
-    former_address: str = ""
-    problem: str = ""
-    turn: NodeReboot | None = None
-
-    def as_required(self) -> "NodeMesh":
-        """Return a copy for a node that must use only the mesh: it is active, and no switch is in progress."""
-        return replace(self, is_active=True, former_address="", turn=None)
 
 
 class MeshPeer(Model, frozen=True):

@@ -24,7 +24,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.endpoints import Transport
 from swarmpy.model.firewall import FirewallReport
 from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.mesh import MeshReport, NodeMesh
+from swarmpy.model.mesh import MeshReport
 from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
 from swarmpy.model.spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
@@ -173,6 +173,31 @@ class DrainImpact(Model, frozen=True):
 
     warnings: tuple[str, ...] = ()
     volumes: tuple[str, ...] = ()
+
+
+class NodeMesh(Model, frozen=True):
+    """A node's place in the mesh, written by the leader's mesh loops.
+
+    Attributes:
+        address: the node's mesh address, which never changes; empty if it has not been admitted yet.
+        public_key: the key that other nodes accept for that address; empty while the node is refused.
+        is_active: the node must use `address` as its data address.
+        former_address: its data address outside the mesh, while the swarm is being converted.
+        problem: why the managers refuse the node, with the fix.
+        turn: the progress of the node's switch to the mesh, which goes through the same steps as a reboot. At the step
+            REBOOTING, the node changes its address.
+    """
+
+    address: str = ""
+    public_key: str = ""
+    is_active: bool = False
+    former_address: str = ""
+    problem: str = ""
+    turn: NodeReboot | None = None
+
+    def as_required(self) -> "NodeMesh":
+        """Return a copy for a node that must use only the mesh: it is active, and no switch is in progress."""
+        return msgspec.structs.replace(self, is_active=True, former_address="", turn=None)
 
 
 class ManagerStatus(Model, frozen=True):

@@ -10,9 +10,16 @@ from swarmpy.model.hook import HookRun, HookState
 from swarmpy.model.rollout import RolloutPolicy
 from swarmpy.model.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.service import Service
+from swarmpy.model.spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import UpdateState
 from swarmpy.model.task import Task
 from swarmpy.units import format_duration
+
+NEW_SERVICE_MONITOR_S: Final = 10.0
+"""How long the tasks of a new service must stay up by default.
+
+A server may open its port and crash seconds later, once it has loaded the application.
+"""
 
 STANDBY_S: Final = 30.0
 """How long the old tasks keep running after a blue-green switch."""
@@ -167,3 +174,8 @@ def describe_rollout(service: Service) -> str:
         RolloutStage.ROLLING: f"rolling out version {number}",
     }[rollout_stage(service)]
     return f"{stage}; {pending}" if (pending := pending_message(service)) else stage
+
+
+def first_monitor_s(spec: ServiceSpec) -> float:
+    """Return how long the tasks of a new service must stay up for its deploy to succeed."""
+    return NEW_SERVICE_MONITOR_S if spec.update.monitor_s == UpdateConfig().monitor_s else spec.update.monitor_s

@@ -16,8 +16,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.deploys import first_monitor_s
-from swarmpy.model.rollout_progress import is_update_open
+from swarmpy.model.rollout_progress import first_monitor_s, is_update_open
 from swarmpy.model.service import Service
 from swarmpy.model.spec import RestartPolicy, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState

@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy import __version__
-from swarmpy.model.mesh import MeshReport, NodeMesh
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.mesh import MeshReport
+from swarmpy.model.node import Capability, Node, NodeDescription, NodeMesh, NodeSpec
 from swarmpy.model.states import NodeState
 
 
