@@ -119,8 +119,8 @@ from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
 from swarmpy.manager.user_port import GatewaySupervisor
 from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
-from swarmpy.model.seed import SEED_FILE
-from swarmpy.model.volume_transfer import TransferKind
+from swarmpy.model.cluster.seed import SEED_FILE
+from swarmpy.model.storage.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity
 
 if TYPE_CHECKING:

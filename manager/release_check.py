@@ -34,8 +34,8 @@ from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import AppliedStateView, StoreView, find_cluster
+from swarmpy.model.cluster.upgrade_path import old_manager_message
 from swarmpy.model.features import LAST_LEVEL
-from swarmpy.model.upgrade_path import old_manager_message
 
 PROBE_TIMEOUT_S: Final = 3.0
 """Longer than a manager waits for its leader before it reports its Raft status."""

@@ -114,9 +114,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.destinations import Destinations
-from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.verdict import NodeVerdict
 from swarmpy.rpc.dial import SERVER, server_options
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials

@@ -27,8 +27,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.view import cluster_spec, find_cluster
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.security.user_certificates import issue_gateway_certificate
 from swarmpy.security.x509 import RootCaKeyPair, new_csr_pem, new_key_pem
 

@@ -40,10 +40,10 @@ from swarmpy.manager.raft.log.key_file import key_file_path, load_or_create_key
 from swarmpy.manager.recovery.source import read_log
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import TABLES
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.spec_fields import defaults
-from swarmpy.model.state_history import NewerState, StateMark
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.state_history import NewerState, StateMark
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.spec.fields import defaults
 from swarmpy.security import identity, node_key
 from tests.support import needs
 from tests.support.installations import InstalledCluster, make_release

@@ -26,7 +26,7 @@ from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name, parse_wheel_filename
 
 from scripts.cluster import ROOT
-from swarmpy.model.host_programs import MIN_VERSIONS
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS
 from swarmpy.provision.assembly.downloads import conda_forge_url
 from swarmpy.provision.assembly.lock import (
     LOCK_FILE,

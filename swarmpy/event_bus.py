@@ -8,7 +8,7 @@ from collections.abc import AsyncGenerator
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 MAX_HISTORY: Final = 4096
 """Number of past events kept. Each takes a few hundred bytes."""

@@ -9,7 +9,7 @@ import pytest
 from scripts.cluster.release import RELEASES
 from swarmpy import __version__
 from swarmpy.model import features
-from swarmpy.model.version_order import version_key
+from swarmpy.model.cluster.version_order import version_key
 from tests.test_tidy import ROOT, files, relative
 
 MARK = re.compile(r"\bCOMPAT\b(?:\((\d+\.\d+\.\d+)\))?")

@@ -61,7 +61,9 @@ def test_no_pattern_takes_super_linear_time():
     for path in LIBRARY:
         for label, pattern, method in uses(path):
             if pattern is None:
-                problems[relative(path), label] = "is computed at run time; use swarmpy.model.pattern for user input"
+                problems[relative(path), label] = (
+                    "is computed at run time; use swarmpy.model.spec.pattern for user input"
+                )
             elif (text := slow_input(pattern, method)) is not None:
                 problems[relative(path), label] = f"{method}() is super-linear on texts like {text!r}"
     report = [f"{key}: {problem}" for key, problem in problems.items() if key not in EXEMPT]

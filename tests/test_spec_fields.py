@@ -19,7 +19,7 @@ from swarmpy.cli.service.spec_builder import build_spec
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.model.spec_fields import FIELDS, UNCLASSIFIED, fields_by_path, paths_in_use
+from swarmpy.model.spec.fields import FIELDS, UNCLASSIFIED, fields_by_path, paths_in_use
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse
 
@@ -154,7 +154,7 @@ def specs_from_stack_file():
 
 def test_every_field_has_one_row():
     missing = [path for path, row in ROWS.items() if row.sensitivity is UNCLASSIFIED]
-    assert not missing, "add a row for each of these fields to FIELDS in swarmpy/model/spec_fields.py"
+    assert not missing, "add a row for each of these fields to FIELDS in swarmpy/model/spec/fields.py"
     for struct, rows in FIELDS.items():
         assert sorted(row.name for row in rows) == sorted(struct.__struct_fields__)
 

@@ -9,18 +9,18 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
-from swarmpy.model.check_context import CheckContext
-from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
-from swarmpy.model.endpoints import PortHistory, SmokeTest
-from swarmpy.model.health_policy import HealthPolicy
-from swarmpy.model.image_volumes import is_image_volume
-from swarmpy.model.local_restart import LocalRestartPolicy
-from swarmpy.model.network import NetworkAddress, NetworkRow
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.networking.endpoints import PortHistory, SmokeTest
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
+from swarmpy.model.spec.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import TaskState
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.model.workload.check_context import CheckContext
+from swarmpy.model.workload.health_policy import HealthPolicy
+from swarmpy.model.workload.local_restart import LocalRestartPolicy
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.slot_id import SlotId
 
 
 class TaskNetworkAttachment(Model, frozen=True):
@@ -52,7 +52,7 @@ class Assignment(Model, frozen=True):
 
     `required_copies` identifies, by volume name or directory, the data without which the task must not start. If
     `keeps_files` is set, the node reports and keeps the data that the task writes outside its volumes. If
-    `reports_image_volumes` is set, the node reports the paths that need a named volume (`swarmpy.model.image_volumes`).
+    `reports_image_volumes` is set, the node reports the paths that need a named volume (`swarmpy.model.storage.image_volumes`).
     `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other. `accepts_data`
     means that a user has accepted the task's half initialized volumes.
 

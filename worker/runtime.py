@@ -32,8 +32,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import proc
-from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import RESOURCE_PREFIX, Capability, NodeDescription
+from swarmpy.model.cluster.node import RESOURCE_PREFIX, Capability, NodeDescription
+from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.model.states import Runtime
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers
@@ -84,7 +84,7 @@ from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
 from swarmpy.worker.taskhost.client import socket_path as task_host_socket
 
 if TYPE_CHECKING:
-    from swarmpy.model.firewall import FirewallSettings
+    from swarmpy.model.cluster.firewall import FirewallSettings
     from swarmpy.security.identity import Identity
     from swarmpy.worker.assignments import Assignment
     from swarmpy.worker.executor.container.components import ContainerSubsystem

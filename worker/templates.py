@@ -7,8 +7,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model import placeholders
-from swarmpy.model.placeholders import NO_FUNCTIONS, Functions, placeholder_values
+from swarmpy.model.workload import placeholders
+from swarmpy.model.workload.placeholders import NO_FUNCTIONS, Functions, placeholder_values
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 

@@ -32,7 +32,7 @@ from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import Capability
+from swarmpy.model.cluster.node import Capability
 from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.rpc.server import AuthAndErrorInterceptor, UnavailableServiceHandler, serving

@@ -30,19 +30,19 @@ from swarmpy.manager.store.tables import (
 )
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_ruled_out
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.changes import SCALING_FIELDS, differs_only_in, is_scaling
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, NeededException
 from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.payloads import file_references, split_payload_id
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.payloads import file_references, split_payload_id
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import NodeRole
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 Spec: TypeAlias = ServiceSpec | NetworkSpec | SecretSpec | ConfigSpec
 Row: TypeAlias = Service | Network | Secret | Config

@@ -7,9 +7,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.access.caller import Principal
-from swarmpy.model.access import Role
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.service import Service
+from swarmpy.model.access.users import Role
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.workload.service import Service
 
 _LIMITS: Final = {
     Role.VIEWER: "as a viewer, ask an operator or a deployer for logs and changes",

@@ -8,8 +8,8 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Grant, Token, TokenKind
-from swarmpy.model.deploys import StackDeploy
+from swarmpy.model.access.users import Grant, Token, TokenKind
+from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.rpc.policy import PACKAGE, Users, require_policy
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, TOKEN_SCHEME, parse_user_token
 

@@ -10,8 +10,8 @@ from functools import cached_property
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import LOCAL_USER, Grant, Role, Token
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.access.users import LOCAL_USER, Grant, Role, Token
+from swarmpy.model.spec.service_spec import STACK_LABEL
 
 _ON_NO_STACK: Final = f" on *, because no {STACK_LABEL} label puts the object in a stack"
 

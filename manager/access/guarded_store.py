@@ -34,7 +34,7 @@ from swarmpy.manager.store.tables import SERVICES, TABLES, Scope, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, require_feature_level
 from swarmpy.manager.store.watch import Watch
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 
 R = TypeVar("R")
 

@@ -17,7 +17,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_spec
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 
 log = structlog.get_logger()
 

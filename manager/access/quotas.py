@@ -10,9 +10,9 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import NO_QUOTA
-from swarmpy.model.quota import check_quota, counted, quota_on
-from swarmpy.model.service import Service
+from swarmpy.model.access.users import NO_QUOTA
+from swarmpy.model.deploys.quota import check_quota, counted, quota_on
+from swarmpy.model.workload.service import Service
 from swarmpy.reasons import Reason
 from swarmpy.rpc.policy import policy_of
 

@@ -1,6 +1,6 @@
 """Rows as viewers get them: without the values that commonly hold passwords, and without program output.
 
-`swarmpy/model/spec_fields.py` says which fields of a spec those are.
+`swarmpy/model/spec/fields.py` says which fields of a spec those are.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from typing import Any, TypeVar
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.masking import HIDDEN
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec_fields import Field, Sensitivity, defaults, fields_of, sensitivities
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.fields import Field, Sensitivity, defaults, fields_of, sensitivities
+from swarmpy.model.workload.masking import HIDDEN
+from swarmpy.model.workload.service import Service, ServiceVersion
 
 S = TypeVar("S", bound=msgspec.Struct)
 

@@ -13,14 +13,14 @@ from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import Scope, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.stack_access import keep_off_managers
-from swarmpy.model.dashboard import is_dashboard
-from swarmpy.model.history import DeployRecord
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.deploys.history import DeployRecord
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.dashboard import is_dashboard
+from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.rpc.policy import policy_of
 
 

@@ -7,14 +7,14 @@ from typing import Any
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.tables import Scope, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.config import Config
-from swarmpy.model.history import DeployRecord
-from swarmpy.model.network import Network
-from swarmpy.model.payloads import Payload, split_payload_id
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.deploys.history import DeployRecord
+from swarmpy.model.networking.network import Network
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.payloads import Payload, split_payload_id
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.service import Service
 
 
 def stack_of(row: Service | Network | Config | Secret) -> str:

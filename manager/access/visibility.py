@@ -16,10 +16,10 @@ from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import Scope, T, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role, Token
+from swarmpy.model.access.users import Role, Token
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.policy import policy_of
 
 _SHAREABLE: Final[dict[Table[Any], ExceptionKind]] = {

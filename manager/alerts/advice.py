@@ -10,26 +10,26 @@ from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
-from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.hook import hook_job_name
-from swarmpy.model.host_programs import MIN_VERSIONS
-from swarmpy.model.issues import Remedy
-from swarmpy.model.job import Run
-from swarmpy.model.members import member_names
-from swarmpy.model.node import Node
-from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.rollout_progress import failed_hook
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route_status import CertificateStatus
-from swarmpy.model.run_once import RESTART_ADVICE
-from swarmpy.model.service import MemberWait, Service
+from swarmpy.model.alerts.issues import Remedy
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.upgrade import NodeUpgrade
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.networking.route_status import CertificateStatus
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
-from swarmpy.model.task import Task
-from swarmpy.model.upgrade import NodeUpgrade
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
+from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix
+from swarmpy.model.workload.hook import hook_job_name
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.members import member_names
+from swarmpy.model.workload.rollout_progress import failed_hook
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.run_once import RESTART_ADVICE
+from swarmpy.model.workload.service import MemberWait, Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.security.server_certificates import format_time

@@ -11,12 +11,12 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Tabl
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data
 from swarmpy.manager.volumes.users import claimed_mount
-from swarmpy.model.backup import DIRECTORY_ADVICE, BackupStatus, BackupWork
-from swarmpy.model.backup_target import Ownership
-from swarmpy.model.engines import database_mounts
-from swarmpy.model.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
 from swarmpy.model.states import MountType
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupStatus, BackupWork
+from swarmpy.model.storage.backup_target import Ownership
+from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.units import human_duration
 
 

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, MAX_NODE_OFFSET_S, describe_offset
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, MAX_NODE_OFFSET_S, describe_offset
+from swarmpy.model.cluster.node import Node
 
 
 def clock_issues(view: StoreView, offsets_s: Mapping[str, float]) -> Iterator[ClusterIssue]:

@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.clones import machine_ref, undecided_clones
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node, NodeClone
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.clones import machine_ref, undecided_clones
+from swarmpy.model.cluster.node import Node, NodeClone
 
 
 def clone_issues(view: StoreView) -> Iterator[ClusterIssue]:

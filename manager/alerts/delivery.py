@@ -28,9 +28,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.alerts.receivers import Alert, AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.retry import retry
 from swarmpy.security import sealing
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from swarmpy.manager.store.tables import ADOPTION_ATTEMPTS, ADOPTIONS, NODES, SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploy_run import DeployEventKind
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.deploys.deploy_run import DeployEventKind
+from swarmpy.model.deploys.stack_deploy import StackDeploy
 
 
 def deploy_issues(view: StoreView) -> Iterator[ClusterIssue]:

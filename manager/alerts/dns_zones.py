@@ -10,7 +10,7 @@ from swarmpy.manager.certificates.status import wildcard_statuses
 from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.tables import DNS_ZONES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
 
 
 def zone_issues(view: StoreView, certificates: HostCertificates, now: float) -> Iterator[ClusterIssue]:

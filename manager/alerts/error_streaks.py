@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.model.stats_report import RouteCounts, Traffic
+from swarmpy.model.reports.stats_report import RouteCounts, Traffic
 
 FAILING_S: Final = 120.0
 INTERVAL_S: Final = 30.0

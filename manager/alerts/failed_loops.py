@@ -9,7 +9,7 @@ from typing import Final, TypeAlias
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
 
 
 class AuxiliaryLoop(enum.Enum):

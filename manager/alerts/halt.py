@@ -11,8 +11,8 @@ from swarmpy.manager.policy.halt import unaccepted_states
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.newer_copies import outdated_claims
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.state_history import NewerState
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.state_history import NewerState
 
 _MAX_SHOWN: Final = 10
 

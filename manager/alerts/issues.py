@@ -55,26 +55,26 @@ from swarmpy.manager.store.tables import (
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_awaited
-from swarmpy.model.absence import TaskFate
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.failures import is_crash, recent_failures
-from swarmpy.model.first_start import half_initialized_tasks
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.host_programs import ProgramUse
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node, NodeSpec, is_reachable
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.host_programs import ProgramUse
+from swarmpy.model.cluster.node import Node, NodeSpec, is_reachable
+from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.networking.route_status import CertificateState
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.reboot import RebootStep
-from swarmpy.model.rollout_progress import awaited_action, awaits_hook
-from swarmpy.model.rollout_status import RolloutAction, RolloutRequest
-from swarmpy.model.route_status import CertificateState
-from swarmpy.model.run_once import find_stopped_task, may_run_once
-from swarmpy.model.service import Service, version_id
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.reports.task_waits import TaskWait
 from swarmpy.model.states import RunState, TaskState, UpdateState
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import TaskWait
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeStep
+from swarmpy.model.workload.absence import TaskFate
+from swarmpy.model.workload.failures import is_crash, recent_failures
+from swarmpy.model.workload.first_start import half_initialized_tasks
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest
+from swarmpy.model.workload.run_once import find_stopped_task, may_run_once
+from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.task import Task
 
 REBOOT_STUCK_S: Final = 600.0
 """How long one step of a reboot may wait. Until then, a node that is rebooting is not reported as down."""

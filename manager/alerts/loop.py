@@ -21,9 +21,9 @@ from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver, ReceiverKind
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.stats_report import StatsReport
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.alerts.receivers import Alert, AlertMute, AlertReceiver, ReceiverKind
+from swarmpy.model.reports.stats_report import StatsReport
 
 CHECK_INTERVAL_S: Final = 2.0
 

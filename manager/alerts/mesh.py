@@ -11,10 +11,10 @@ from swarmpy.manager.alerts.programs import has_fault
 from swarmpy.manager.policy.remedies import CANCEL_CONVERSION
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model.host_programs import ProgramUse
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.mesh import MeshDriver
-from swarmpy.model.node import Node, NodeMesh
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.host_programs import ProgramUse
+from swarmpy.model.cluster.node import Node, NodeMesh
+from swarmpy.model.networking.mesh import MeshDriver
 
 JOIN_GRACE_S: Final = 30.0
 """How long a node that reports no problem may take to come onto the mesh."""

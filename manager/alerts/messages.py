@@ -16,11 +16,11 @@ from typing import Any, Final
 
 import msgspec
 
-from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.issues import ClusterIssue, Severity
-from swarmpy.model.mail import parse_sender
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.alerts.issues import ClusterIssue, Severity
+from swarmpy.model.alerts.mail import parse_sender
+from swarmpy.model.alerts.receivers import Alert, AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.workload.task import sanitize_text
 
 _MENTION: Final = re.compile(r"(?<![A-Za-z0-9])@(?=\w)|@(?=everyone|here)")
 """The start of a mention in Mattermost or Discord, which accept Slack's format but act on plain text."""

@@ -11,11 +11,11 @@ from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import is_held_by_other, placement_affinity
 from swarmpy.manager.volumes.users import active_transfer
-from swarmpy.model.issues import Remedy
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import Remedy
 from swarmpy.model.states import Availability
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import DataState, VolumeClaim
+from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

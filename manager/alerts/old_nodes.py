@@ -7,9 +7,9 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import UPGRADES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.upgrade import UPGRADE_ID, UpgradeState
-from swarmpy.model.upgrade_path import MANUAL
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, UpgradeState
+from swarmpy.model.cluster.upgrade_path import MANUAL
 
 
 def for_outdated_node(view: StoreView, node: Node) -> IssueAdvice:

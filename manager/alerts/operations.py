@@ -8,10 +8,10 @@ from typing import Final
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
-from swarmpy.model.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
-from swarmpy.model.operation import Operation, OperationKind
-from swarmpy.model.upgrade import UpgradeState
+from swarmpy.model.access.users import Role
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.cluster.upgrade import UpgradeState
+from swarmpy.model.reports.operation import Operation, OperationKind
 
 LONG_WAIT_S: Final = 600.0
 UNFINALIZED_UPGRADE_S: Final = 3600.0

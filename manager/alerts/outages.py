@@ -11,15 +11,15 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
-from swarmpy.model.absence import awaits_confirmation, may_run_tasks
-from swarmpy.model.desired_slots import explain_placement_mismatch
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
+from swarmpy.model.reports.task_waits import TaskWait, find_waits
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import TaskWait, find_waits
+from swarmpy.model.workload.absence import awaits_confirmation, may_run_tasks
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_AFFECTED_SERVICES: Final = 500
 OUTAGE_CONDITIONS: Final = (Condition.NODE_DOWN, Condition.PROGRAM_UNUSABLE)

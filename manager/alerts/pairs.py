@@ -20,11 +20,11 @@ from swarmpy.manager.policy.pair_advice import (
 )
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.desired_slots import RUNTIME_CAPABILITIES
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node
-from swarmpy.model.ping import PeerFault
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.ping import PeerFault
+from swarmpy.model.placement.desired_slots import RUNTIME_CAPABILITIES
 
 BROKEN_AFTER_S: Final = 30.0
 """How long a fault must last while both nodes are up. By then, the managers have marked a lost node as down."""

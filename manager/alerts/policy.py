@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from swarmpy.manager.alerts.issues import STATS_GRACE_S, DetectedIssues
-from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, Alert
-from swarmpy.model.issues import ClusterIssue, Condition, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, issue_key
+from swarmpy.model.alerts.receivers import MAX_QUEUED_MESSAGES, Alert
 
 ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.NODE_DOWN: 0.0,

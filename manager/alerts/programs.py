@@ -11,8 +11,8 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.desired_slots import explain_placement_mismatch
-from swarmpy.model.host_programs import (
+from swarmpy.model.alerts.issues import Condition, Severity
+from swarmpy.model.cluster.host_programs import (
     CONTAINERD_USES,
     ProgramFault,
     ProgramUse,
@@ -20,11 +20,11 @@ from swarmpy.model.host_programs import (
     describe_repair,
     faults_for,
 )
-from swarmpy.model.issues import Condition, Severity
-from swarmpy.model.node import Node
-from swarmpy.model.required_capabilities import blocking_faults, program_uses
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
+from swarmpy.model.placement.required_capabilities import blocking_faults, program_uses
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTION)
 

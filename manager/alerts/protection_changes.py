@@ -1,6 +1,6 @@
 """The issue that lists the services whose behavior changed when the rules for data and health began. Pure.
 
-COMPAT(0.10.0): see `swarmpy.model.protection_changes`.
+COMPAT(0.10.0): see `swarmpy.model.deploys.protection_changes`.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from swarmpy.manager.policy.remedies import accept_protections
 from swarmpy.manager.store.tables import SECRETS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.payloads import ARCHIVE_LABEL
-from swarmpy.model.protection_changes import ProtectionChange, opt_outs, protection_changes
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.deploys.protection_changes import ProtectionChange, opt_outs, protection_changes
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL
+from swarmpy.model.workload.service import Service
 
 _MAX_SERVICES: Final = 100
 """Limits the size of the issue, which an alert stores. Further services appear once these are acknowledged."""

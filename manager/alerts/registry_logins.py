@@ -14,7 +14,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
-from swarmpy.model.service import RegistryAuth, version_id
+from swarmpy.model.workload.service import RegistryAuth, version_id
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES

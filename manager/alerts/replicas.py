@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
-from swarmpy.model.restart import time_since_start_allowed_s
-from swarmpy.model.rollout_progress import is_withheld
-from swarmpy.model.service import Service
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import time_since_start_allowed_s
+from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 STARTUP_GRACE_S: Final = 30.0

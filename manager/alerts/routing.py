@@ -10,9 +10,9 @@ from swarmpy.manager.alerts.issues import DetectedIssues
 from swarmpy.manager.alerts.outages import OUTAGE_CONDITIONS, with_services
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERTS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts import Alert, AlertReceiver, MuteKind, mute_id
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.node import Node
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.receivers import Alert, AlertReceiver, MuteKind, mute_id
+from swarmpy.model.cluster.node import Node
 
 
 def apply_mutes(view: StoreView, findings: DetectedIssues, now: float) -> list[ClusterIssue]:

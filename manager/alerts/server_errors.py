@@ -7,9 +7,9 @@ from typing import Final
 
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.error_streaks import PORTS, ServerErrors
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.issues import ClusterIssue, Condition, Severity
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.named_hosts import named_hosts
 
 _MAX_NAMED: Final = 3

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import Condition, Severity
-from swarmpy.model.node import Node
-from swarmpy.model.stats_report import DISK_RECOVERED, MAX_CONSUMERS, ResourceSample, StatsReport
+from swarmpy.model.alerts.issues import Condition, Severity
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, ResourceSample, StatsReport
 from swarmpy.units import human_bytes
 
 DISK_WARNING: Final = 0.85

@@ -9,9 +9,9 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.outages import has_data_on_node, with_services
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import TaskFate
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.task_waits import TaskWait
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.reports.task_waits import TaskWait
+from swarmpy.model.workload.absence import TaskFate
 from swarmpy.security.server_certificates import format_time
 
 MAX_NAMED_NODES: Final = 100

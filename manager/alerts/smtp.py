@@ -18,9 +18,16 @@ from typing import Final
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.manager.alerts.messages import MailMessage
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
-from swarmpy.model.mail import IMPLICIT_TLS, STARTTLS, UNENCRYPTED, MailServer, is_mail_address, parse_mail_server
-from swarmpy.model.masking import ValueMasker
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.alerts.mail import (
+    IMPLICIT_TLS,
+    STARTTLS,
+    UNENCRYPTED,
+    MailServer,
+    is_mail_address,
+    parse_mail_server,
+)
+from swarmpy.model.workload.masking import ValueMasker
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.security.tls_client import client_context
 
 CONNECT_TIMEOUT_S: Final = 15.0

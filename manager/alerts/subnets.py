@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.subnets import parse_range, range_contains
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network
+from swarmpy.model.networking.subnets import parse_range, range_contains
 
 
 def subnet_issues(view: StoreView) -> Iterator[ClusterIssue]:

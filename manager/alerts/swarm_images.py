@@ -7,9 +7,9 @@ from collections.abc import Iterator
 from swarmpy.manager.policy.swarm_images import can_hold, holders, image_uses, ready_holders
 from swarmpy.manager.store.tables import NODES, SERVICES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
-from swarmpy.model.service import Service
-from swarmpy.model.swarm_image import COPIES, SwarmImage
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.spec.swarm_image import COPIES, SwarmImage
+from swarmpy.model.workload.service import Service
 
 
 def image_issues(view: StoreView) -> Iterator[ClusterIssue]:

@@ -7,8 +7,8 @@ from typing import Final
 
 from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Token
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.access.users import Token
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.security.server_certificates import format_time
 
 KIND: Final = "token"

@@ -9,8 +9,8 @@ from typing import Final, Protocol
 from urllib.parse import unquote
 
 from swarmpy.manager.alerts.messages import Message
-from swarmpy.model.masking import ValueMasker
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.workload.masking import ValueMasker
+from swarmpy.model.workload.task import sanitize_text
 
 _CREDENTIAL: Final = re.compile(r"[^\s/?&=:@,;#]{8,}")
 """A part of a URL or a header that is long enough to be a credential."""

@@ -6,8 +6,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.store.tables import ALERTS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts import AlertReceiver
-from swarmpy.model.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.receivers import AlertReceiver
 
 KIND: Final = "receiver"
 OVERDUE_S: Final = 60.0

@@ -12,10 +12,10 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.unsaved_files import UnsavedDatabase, UnsavedFiles
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.storage.unsaved_files import UnsavedDatabase, UnsavedFiles
+from swarmpy.model.workload.service import Service
 
 _MAX_PATHS_SHOWN: Final = 8
 _MAX_TASKS_SHOWN: Final = 6

@@ -5,7 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
-from swarmpy.model.network import Network
+from swarmpy.model.networking.network import Network
 
 COOLDOWN_S: Final = 30.0
 """Cooldown before a released address is reused, since other nodes may still associate it with its last owner."""

@@ -19,11 +19,11 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import Network
-from swarmpy.model.service import Endpoint, Service
+from swarmpy.model.networking.network import Network
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Endpoint, Service
+from swarmpy.model.workload.task import Task
 
 
 class Allocator:

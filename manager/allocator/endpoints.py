@@ -8,10 +8,10 @@ from functools import partial
 from typing import Final
 
 from swarmpy.manager.allocator.pools import IntegerPool, PortPool
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
 from swarmpy.model.states import EndpointMode
+from swarmpy.model.workload.service import Endpoint, Service
 
 FIRST_DYNAMIC_PORT: Final = 30000
 LAST_DYNAMIC_PORT: Final = 32767

@@ -15,8 +15,8 @@ from swarmpy.manager.store.tables import CLUSTERS, NETWORKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.network_keys import rotate_if_due
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.networking.network_keys import rotate_if_due
 
 CHECK_INTERVAL_S: Final = 600.0
 """Interval for rechecking the wall clock, which may have jumped."""

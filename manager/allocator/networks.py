@@ -13,13 +13,13 @@ from typing import Final
 from swarmpy.manager.allocator.addresses import COOLDOWN_S, AddressPool
 from swarmpy.manager.allocator.shares import AddressUser, NetworkShares
 from swarmpy.manager.allocator.subnets import ReservedRanges
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.network import Network, NetworkAddress
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, cluster_network_ids
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.networking.network import Network, NetworkAddress
+from swarmpy.model.networking.subnets import enclosing_range, parse_ranges
+from swarmpy.model.spec.service_spec import STACK_LABEL, cluster_network_ids
 from swarmpy.model.states import EndpointMode
-from swarmpy.model.subnets import enclosing_range, parse_ranges
+from swarmpy.model.workload.service import Service
 
 Addresses = tuple[NetworkAddress, ...]
 

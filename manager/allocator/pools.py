@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from swarmpy.model.endpoints import addresses_conflict
+from swarmpy.model.networking.endpoints import addresses_conflict
 
 
 class IntegerPool:

@@ -10,9 +10,9 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.network import Network
+from swarmpy.model.networking.network import Network
+from swarmpy.model.networking.subnets import AddressRange, parse_ranges, range_contains
 from swarmpy.model.states import NetworkDriver
-from swarmpy.model.subnets import AddressRange, parse_ranges, range_contains
 
 FIRST_VNI: Final = 2**23
 """Far above Docker's VNIs, which start at 4097 on the same UDP port; a VNI must be unique on a host."""

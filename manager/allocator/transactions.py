@@ -29,13 +29,13 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.cluster import DEFAULT_ADDR_POOL
-from swarmpy.model.network import NetworkAddress
-from swarmpy.model.service import Service
-from swarmpy.model.spec import cluster_network_ids
+from swarmpy.model.cluster.cluster import DEFAULT_ADDR_POOL
+from swarmpy.model.networking.network import NetworkAddress
+from swarmpy.model.networking.subnets import CLOUD_PREFIX_LENGTH
+from swarmpy.model.spec.service_spec import cluster_network_ids
 from swarmpy.model.states import TaskState
-from swarmpy.model.subnets import CLOUD_PREFIX_LENGTH
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 AllocationTransaction = Callable[[Transaction], list[str]]

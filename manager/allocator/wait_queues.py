@@ -11,9 +11,9 @@ from typing import NamedTuple
 from swarmpy.manager.allocator.shares import AddressUser
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 class AddressWaiterKind(enum.Enum):

@@ -22,19 +22,19 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.analysis import Analysis, AnalysisVerdict
-from swarmpy.model.node import Node
-from swarmpy.model.rollout_progress import (
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats import StatsPoint, Usage
+from swarmpy.model.reports.stats_report import MAX_PERIOD_S, MAX_REPORT_BYTES, MIN_PERIOD_S
+from swarmpy.model.reports.version_counts import REPORT_INTERVAL_S, VersionCounts, VersionReport, add_counts
+from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.workload.rollout_progress import (
     is_canary,
     is_held_for_verdict,
     is_withheld,
     pending_message,
     stable_version,
 )
-from swarmpy.model.service import Service
-from swarmpy.model.stats import StatsPoint, Usage
-from swarmpy.model.stats_report import MAX_PERIOD_S, MAX_REPORT_BYTES, MIN_PERIOD_S
-from swarmpy.model.version_counts import REPORT_INTERVAL_S, VersionCounts, VersionReport, add_counts
+from swarmpy.model.workload.service import Service
 
 log = structlog.get_logger()
 

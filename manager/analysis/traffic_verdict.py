@@ -28,9 +28,9 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.analysis.comparison import Comparison, Proportion, Window
 from swarmpy.manager.policy.rollout_traffic import HANGING_AFTER_S
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.workload.analysis import AnalysisVerdict
 from swarmpy.units import format_duration
 
 MAX_SLOW_RATIO: Final = 0.05

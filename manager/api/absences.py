@@ -13,7 +13,7 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence
 from swarmpy.model.old_formats import node_absence
 
 MAX_EFFECTS: Final = 50

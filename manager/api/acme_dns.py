@@ -19,10 +19,10 @@ from swarmpy.manager.certificates.status import SET_DNS_PROVIDER
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_dns_secret, find_secret
 from swarmpy.manager.store.tables import SECRETS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
-from swarmpy.model.route import AcmeDnsSpec, TlsMode
-from swarmpy.model.secret import Secret
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.access.users import Role
+from swarmpy.model.networking.route import AcmeDnsSpec, TlsMode
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 SETTING_TIMEOUT_S: Final = 45.0
 ROTATION_TIMEOUT_S: Final = 7.0

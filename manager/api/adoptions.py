@@ -30,12 +30,20 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.access import Role
-from swarmpy.model.adoption import TRANSFER_ID, Adoption, AttemptPhase, DockerObject, NodeSurvey, Survey, SurveyQuery
-from swarmpy.model.host_paths import MAX_PATHS
-from swarmpy.model.node import Capability
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.access.users import Role
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.deploys.adoption import (
+    TRANSFER_ID,
+    Adoption,
+    AttemptPhase,
+    DockerObject,
+    NodeSurvey,
+    Survey,
+    SurveyQuery,
+)
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.host_paths import MAX_PATHS
+from swarmpy.model.storage.volume_copy import VolumeCopy
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -26,7 +26,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.alerts import (
+from swarmpy.model.alerts.mail import UNENCRYPTED, parse_mail_server
+from swarmpy.model.alerts.receivers import (
     MAX_RECEIVERS,
     AlertMute,
     AlertReceiver,
@@ -36,7 +37,6 @@ from swarmpy.model.alerts import (
     check_receiver_url,
     mute_id,
 )
-from swarmpy.model.mail import UNENCRYPTED, parse_mail_server
 from swarmpy.model.validate.alerts import (
     MAX_CA_BYTES,
     check_email_options,

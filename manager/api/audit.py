@@ -19,7 +19,7 @@ from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import AUDIT_LOG_HEAD
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
-from swarmpy.model.audit import AuditPage, AuditRecord
+from swarmpy.model.access.audit import AuditPage, AuditRecord
 from swarmpy.rpc.convert import pack, unpack
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

@@ -8,11 +8,11 @@ from swarmpy.manager.backups.targets import all_targets
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.mounts import backed_up_mounts
-from swarmpy.model.protection import protection_warnings
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.deploys.protection import protection_warnings
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.mounts import backed_up_mounts
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
 
 def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec, deploy_id: str) -> list[str]:

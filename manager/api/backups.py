@@ -33,10 +33,10 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.access import Role
-from swarmpy.model.backup import BackupStatus, BackupWork
-from swarmpy.model.backup_history import current_owner, next_record
-from swarmpy.model.backup_target import (
+from swarmpy.model.access.users import Role
+from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.backup_history import current_owner, next_record
+from swarmpy.model.storage.backup_target import (
     MAX_TARGETS,
     BackupTarget,
     Ownership,
@@ -45,9 +45,9 @@ from swarmpy.model.backup_target import (
     TargetCredentials,
     check_credentials,
 )
-from swarmpy.model.mounts import is_system_path
+from swarmpy.model.storage.mounts import is_system_path
+from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.validate.names import check_config_or_secret_name
-from swarmpy.model.volume import is_volume_name
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import check_recovery_key, repository_access
 

@@ -20,7 +20,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.security.tokens import new_token

@@ -15,8 +15,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.cluster import Cluster, NextRoot, RootCA
-from swarmpy.model.rotation import issuing_digest, managers_locked_by, nodes_not_trusting_root
+from swarmpy.model.cluster.cluster import Cluster, NextRoot, RootCA
+from swarmpy.model.cluster.rotation import issuing_digest, managers_locked_by, nodes_not_trusting_root
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.security.external_root import validate_external_root
 from swarmpy.security.tokens import root_digest

@@ -10,7 +10,7 @@ from google.protobuf.descriptor import FieldDescriptor
 from google.protobuf.message import Message
 
 from swarmpy.manager.api.authorization import peer_name
-from swarmpy.model.spec_fields import FIELDS, Sensitivity, fields_of
+from swarmpy.model.spec.fields import FIELDS, Sensitivity, fields_of
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.policy import Nodes, policy_of
 

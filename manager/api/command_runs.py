@@ -16,15 +16,15 @@ from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer, mounted_volumes, next_task, require_stopped
-from swarmpy.model import constraints
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.node import Node
-from swarmpy.model.secret_variables import variable_name
-from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import LogDriver, ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.secret_variables import variable_name
+from swarmpy.model.spec.service_spec import LogDriver, ServiceSpec
 from swarmpy.model.states import MountType, TaskState, VolumeAffinity
-from swarmpy.model.task import Task
 from swarmpy.model.validate.names import MAX_NAME
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.task import Task
 from swarmpy.parsing.pairs import merge_env
 
 _PROXY_LABELS: Final = ("traefik.", "caddy")

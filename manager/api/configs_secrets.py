@@ -20,8 +20,8 @@ from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 
 T = TypeVar("T", bound=Config | Secret)

@@ -20,10 +20,10 @@ from swarmpy.manager.api.service_checks import check_feature_levels, port_confli
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.access.users import Role
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.service import Service
 
 
 def find_conflicts(

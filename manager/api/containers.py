@@ -20,14 +20,14 @@ from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES,
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import next_or_deadline
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import Network, NetworkRow
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.required_capabilities import network_capability
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.networking.network import Network, NetworkRow
+from swarmpy.model.networking.subnets import check_address
+from swarmpy.model.placement.required_capabilities import network_capability
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import NetworkDriver
-from swarmpy.model.subnets import check_address
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.rpc.convert import from_proto, to_proto
 
 ALLOCATION_TIMEOUT_S: Final = 5.0

@@ -8,9 +8,9 @@ from swarmpy.errors import invalid
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.service import RegistryAuth, ServiceVersion
-from swarmpy.model.spec import ServiceSpec, TaskSpec
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import RegistryAuth, ServiceVersion
 from swarmpy.registry.reference import parse_reference
 
 

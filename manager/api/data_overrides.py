@@ -17,12 +17,12 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, placement_affinity, required_directories
 from swarmpy.manager.volumes.location import data_left_behind
-from swarmpy.model.first_start import half_initialized_tasks
-from swarmpy.model.service import MemberOverride, Service
+from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.states import TaskState
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.task import Task
-from swarmpy.model.unsaved_files import MAX_ACKNOWLEDGED
+from swarmpy.model.storage.unsaved_files import MAX_ACKNOWLEDGED
+from swarmpy.model.workload.first_start import half_initialized_tasks
+from swarmpy.model.workload.service import MemberOverride, Service
+from swarmpy.model.workload.task import Task
 
 
 def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:

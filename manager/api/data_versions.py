@@ -33,11 +33,11 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import PAYLOADS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.payloads import Payload
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Service
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.payloads import Payload
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service
 
 T = TypeVar("T", bound=Config | Secret)
 

@@ -8,11 +8,11 @@ from typing import Final
 from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.rollout_progress import stable_version
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.rollout_progress import stable_version
+from swarmpy.model.workload.service import Service, ServiceVersion
 
 _MAX_NAMES_SHOWN: Final = 5
 

@@ -11,10 +11,10 @@ from swarmpy.manager.policy.history import spec_digest, spec_size_bytes, unscale
 from swarmpy.manager.store.tables import DEPLOY_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.history import MAX_KEPT_SPEC_BYTES, DeployChange, DeployRecord
-from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.history import MAX_KEPT_SPEC_BYTES, DeployChange, DeployRecord
+from swarmpy.model.deploys.live_settings import apply_live_change
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 
 MAX_DEPLOY_ID_LENGTH: Final = 64
 RESUME_WINDOW_S: Final = 3600.0

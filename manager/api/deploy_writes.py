@@ -33,10 +33,10 @@ from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.service import RegistryAuth, Service
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.workload.service import RegistryAuth, Service
+from swarmpy.model.workload.verdict import Baseline
 from swarmpy.rpc.policy import PACKAGE
 
 MAX_WARNINGS: Final = 200

@@ -23,8 +23,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import next_or_deadline
-from swarmpy.model.access import Role
-from swarmpy.model.deploy_run import (
+from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.deploy_run import (
     MAX_SERVICES_PER_CALL,
     MAX_STAGED_SERVICES,
     DeployEventKind,
@@ -32,9 +32,9 @@ from swarmpy.model.deploy_run import (
     DesiredService,
     StackObject,
 )
-from swarmpy.model.deploys import DeployedService, DeployResult, DeployTicket, StackDeploy
-from swarmpy.model.service import SourceRevision
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, DeployTicket, StackDeploy
+from swarmpy.model.workload.service import SourceRevision
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.rpc.convert import fill, from_proto
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

@@ -16,12 +16,12 @@ from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.exceptions import NeededException
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.validate import validate_config_spec, validate_network_spec, validate_secret_spec, validate_service
 from swarmpy.rpc.convert import fill, from_proto
 

@@ -13,12 +13,12 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.claims import affected_claims
-from swarmpy.model.backup import RestoredBackup
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.service import Service
-from swarmpy.model.update_defaults import has_new_image_for_data
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
 _MAX_NAMES: Final = 10
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterator
 
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 
 class EventBuffer:

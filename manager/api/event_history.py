@@ -36,8 +36,8 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.watch import CompactedError, Watch, next_or_deadline
-from swarmpy.model.access import Role
-from swarmpy.model.detailed_events import (
+from swarmpy.model.access.users import Role
+from swarmpy.model.reports.detailed_events import (
     alert_events,
     backup_events,
     gap_event,
@@ -49,9 +49,9 @@ from swarmpy.model.detailed_events import (
     transfer_events,
     upgrade_events,
 )
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.object_events import object_event
-from swarmpy.model.task import Task
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.reports.object_events import object_event
+from swarmpy.model.workload.task import Task
 from swarmpy.retry import retry
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

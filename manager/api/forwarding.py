@@ -22,9 +22,9 @@ from swarmpy.errors import Code, InvalidSpecError, NotLeaderError, Problem, Swar
 from swarmpy.manager.api.service_checks import check_feature_levels
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features, validate
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CODE_KEY, CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY, to_error

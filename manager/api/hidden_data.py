@@ -1,6 +1,6 @@
 """The guard against a spec that puts empty storage or sent files where a stack's service has its data.
 
-`swarmpy/model/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do not pass
+`swarmpy/model/deploys/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do not pass
 through this guard.
 """
 
@@ -20,15 +20,21 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by, newest_first
-from swarmpy.model.engines import is_scratch
-from swarmpy.model.image_volumes import is_image_volume, volume_name
-from swarmpy.model.mounts import is_on_one_node, node_directory
-from swarmpy.model.replaced_mounts import Storage, has_disposable_data, keeping_edit, replaced_mounts, storage_by_target
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.deploys.replaced_mounts import (
+    Storage,
+    has_disposable_data,
+    keeping_edit,
+    replaced_mounts,
+    storage_by_target,
+)
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.volume import PROJECT_PATH_LABEL
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
+from swarmpy.model.storage.mounts import is_on_one_node, node_directory
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.service import Service
 
 _IMAGE_VOLUME_SUFFIX: Final = re.compile(r"(-[A-Za-z0-9]*-[0-9a-f]{8})(-\d+)?")
 

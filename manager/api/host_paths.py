@@ -17,8 +17,8 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.access import Role
-from swarmpy.model.host_paths import MAX_PATHS, FoundPaths, PathLocations
+from swarmpy.model.access.users import Role
+from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
 
 _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0

@@ -15,8 +15,8 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
-from swarmpy.model.node import Node
 
 REPLY_TIMEOUT_S: Final = 10.0
 RECONNECT_TIMEOUT_S: Final = 5.0

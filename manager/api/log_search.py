@@ -35,8 +35,7 @@ from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.hook import hook_job_name
+from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.logs.log_options import has_local_copy
 from swarmpy.model.logs.search import (
     MIN_ID_PREFIX,
@@ -48,8 +47,9 @@ from swarmpy.model.logs.search import (
     check_search,
     paginate,
 )
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.workload.hook import hook_job_name
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_REF_CHARACTERS: Final = 256
 _STDERR: Final = 2

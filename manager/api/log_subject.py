@@ -11,11 +11,11 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError, Watch
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.model.logs.search import LoggedTask
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 @dataclass(frozen=True, slots=True)

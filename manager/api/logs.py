@@ -18,9 +18,9 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.logs.search import LoggedTask, LogQuery
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, sanitize_text
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task, sanitize_text
 from swarmpy.suppress import suppress_code
 
 LAST_LINE_BYTES: Final = 300

@@ -10,7 +10,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.mesh import MeshImpact, MeshSpec
+from swarmpy.model.networking.mesh import MeshImpact, MeshSpec
 
 
 class MeshApi:

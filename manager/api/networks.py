@@ -21,10 +21,10 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.subnets import parse_range, range_contains, ranges_overlap
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.networking.subnets import parse_range, range_contains, ranges_overlap
 from swarmpy.model.validate import validate_network_spec
+from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.reasons import Reason
 
 

@@ -24,16 +24,16 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, replica_data
 from swarmpy.manager.volumes.users import only_copies
-from swarmpy.model.access import LOCAL_USER
+from swarmpy.model.access.users import LOCAL_USER
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
-from swarmpy.model.clones import keep_machine
+from swarmpy.model.cluster.clones import keep_machine
+from swarmpy.model.cluster.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
-from swarmpy.model.node import DrainImpact, Node, NodeAbsence, NodeSpec, with_spec
-from swarmpy.model.service import Service
 from swarmpy.model.states import NodeRole
+from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.validate import validate_node_spec
-from swarmpy.model.version_order import version_key
-from swarmpy.model.volume import OWNER_LABEL
+from swarmpy.model.workload.service import Service
 
 DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
 """Returns the error that prevents demoting a manager node in the current state; None if it can be demoted."""

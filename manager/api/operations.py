@@ -27,13 +27,13 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.upgrades import requests as upgrade_requests
-from swarmpy.model.access import Role
-from swarmpy.model.backup import BackupWork
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.node import with_spec
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.access.users import Role
+from swarmpy.model.cluster.node import with_spec
+from swarmpy.model.cluster.upgrade import UpgradeAction
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.reports.operation import Operation, OperationKind
 from swarmpy.model.states import Availability
-from swarmpy.model.upgrade import UpgradeAction
+from swarmpy.model.storage.backup import BackupWork
 from swarmpy.rpc.convert import fill
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

@@ -12,12 +12,12 @@ from swarmpy.errors import invalid
 from swarmpy.manager.access.visibility import show, unfiltered
 from swarmpy.manager.store.tables import T, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.config import Config
-from swarmpy.model.labels import has_labels
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.labels import has_labels
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import fill
 
 R = TypeVar("R")

@@ -18,10 +18,10 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.config import Config
-from swarmpy.model.payloads import file_references, unpinned
-from swarmpy.model.secret import Secret
-from swarmpy.model.spec import FileReference, ServiceSpec, TaskSpec
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.payloads import file_references, unpinned
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.spec.service_spec import FileReference, ServiceSpec, TaskSpec
 from swarmpy.security import sealing
 
 T = TypeVar("T", bound=Config | Secret)

@@ -16,8 +16,8 @@ from swarmpy.manager.reboots.plan import summarize_reboots
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import find_cluster
-from swarmpy.model.node import Node
-from swarmpy.model.upgrade import UPGRADE_ID
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.upgrade import UPGRADE_ID
 
 LEADER_QUERY_TIMEOUT_S: Final = 2.0
 

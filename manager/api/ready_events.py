@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 CONFIRM_AFTER_S: Final = 3.0
 

@@ -17,8 +17,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import Node
-from swarmpy.model.reboot import MAX_NODES
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.reboot import MAX_NODES
 
 
 class RebootsApi:

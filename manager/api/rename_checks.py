@@ -14,13 +14,13 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model import renames
-from swarmpy.model.access import Role
-from swarmpy.model.engines import database_mounts
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.access.users import Role
+from swarmpy.model.deploys import renames
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import is_database
 
 SAME_DEPLOY_S: Final = 10.0
 """Docker's CLI sends a stack's services one by one. Services created this recently count as part of the same deploy."""

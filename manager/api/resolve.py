@@ -13,10 +13,10 @@ from swarmpy.errors import SwarmError, invalid, not_found
 from swarmpy.manager.access.visibility import require_role, show, unfiltered, visible
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES, TASKS, T, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.network import INGRESS, PREDEFINED, Network
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import INGRESS, PREDEFINED, Network
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_SHOWN = 5
 MIN_SPEC_ID_PREFIX: Final = 8

@@ -7,10 +7,10 @@ from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.policy.restored_policy import newest_payload
 from swarmpy.manager.store.tables import NETWORKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.payloads import file_references
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec, cluster_network_ids
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.spec.payloads import file_references
+from swarmpy.model.spec.service_spec import ServiceSpec, cluster_network_ids
+from swarmpy.model.workload.service import Service
 
 
 def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> None:

@@ -32,12 +32,12 @@ from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_claims, affected_users
 from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.volumes import transitions
-from swarmpy.model.backup import BackupPoint, RestoredBackup, saved_together, select_point
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.node import Capability
-from swarmpy.model.restore_point import RestorePoint
-from swarmpy.model.volume import check_volume_name
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.storage.backup import BackupPoint, RestoredBackup, saved_together, select_point
+from swarmpy.model.storage.restore_point import RestorePoint
+from swarmpy.model.storage.volume import check_volume_name
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
 from swarmpy.security.recovery_key import repository_access
 

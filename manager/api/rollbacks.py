@@ -37,13 +37,13 @@ from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model.access import Role
-from swarmpy.model.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate import validate_service
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
 MAX_SERVICES_PER_TRANSACTION: Final = 12
 """Restoring a service writes up to 14 rows, counting the versions that leave its history."""

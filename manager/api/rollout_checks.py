@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from swarmpy.errors import precondition
 from swarmpy.manager.policy.port_moves import entry_points, port_aliases, task_ports
 from swarmpy.manager.policy.update_policy import rollback_target
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.mounts import local_mounts, writable_mounts
-from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec, cluster_network_ids
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY
+from swarmpy.model.spec.service_spec import ServiceSpec, cluster_network_ids
 from swarmpy.model.states import MountType, UpdateOrder
+from swarmpy.model.storage.mounts import local_mounts, writable_mounts
+from swarmpy.model.workload.service import Service
 
 
 def check_canary_endpoints(service: Service, spec: ServiceSpec) -> None:

@@ -18,10 +18,10 @@ from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback, next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.rollout_progress import is_update_open, requested_action, rollout_stage
-from swarmpy.model.rollout_status import RolloutAction, RolloutRequest, RolloutStage
-from swarmpy.model.service import Service
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.rollout_progress import is_update_open, requested_action, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest, RolloutStage
+from swarmpy.model.workload.service import Service
 
 
 def control_update(ref: str, action_number: int, now_s: float, tx: Transaction) -> Service:

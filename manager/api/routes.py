@@ -16,14 +16,14 @@ from swarmpy.manager.policy.proxy_protocol import node_addresses, unknown_addres
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.adoption import SERVER_GUIDE
-from swarmpy.model.dashboard import is_dashboard
-from swarmpy.model.endpoints import PublishMode, Transport
-from swarmpy.model.route import EdgeSpec, TlsMode
-from swarmpy.model.route_claims import claims_of_others
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.adoption import SERVER_GUIDE
+from swarmpy.model.networking.endpoints import PublishMode, Transport
+from swarmpy.model.networking.route import EdgeSpec, TlsMode
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate.routes import MAX_ROUTES
+from swarmpy.model.workload.dashboard import is_dashboard
+from swarmpy.model.workload.route_claims import claims_of_others
+from swarmpy.model.workload.service import Service
 from swarmpy.security.server_certificates import parse_bundle
 
 MAX_HTPASSWD_BYTES: Final = 32_768

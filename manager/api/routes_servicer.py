@@ -22,9 +22,9 @@ from swarmpy.manager.policy.routes import all_routes, edge_settings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.certificate import INTERNAL_ROOT
-from swarmpy.model.route import EdgeSpec, TlsMode
-from swarmpy.model.route_status import EdgeNodeStatus, RouteListing
+from swarmpy.model.networking.certificate import INTERNAL_ROOT
+from swarmpy.model.networking.route import EdgeSpec, TlsMode
+from swarmpy.model.networking.route_status import EdgeNodeStatus, RouteListing
 from swarmpy.rpc.convert import pack
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

@@ -5,14 +5,14 @@ from __future__ import annotations
 from swarmpy.errors import precondition
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.engines import database_mounts
-from swarmpy.model.image_volumes import with_image_volumes
-from swarmpy.model.mounts import is_single_replica, normalize_source
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.update_defaults import is_database
-from swarmpy.model.volume_claim import source_label
+from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import is_single_replica, normalize_source
+from swarmpy.model.storage.volume_claim import source_label
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import is_database
 
 
 def check_database_replicas(view: StoreView, service: Service, spec: ServiceSpec) -> None:

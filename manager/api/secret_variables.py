@@ -9,15 +9,15 @@ from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.policy.quotes import read_secret
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.payloads import split_payload_id
-from swarmpy.model.secret_variables import (
+from swarmpy.model.spec.payloads import split_payload_id
+from swarmpy.model.spec.secret_variables import (
     MAX_TOTAL_BYTES,
     reference_texts,
     secret_variables,
     variable_name,
     variable_value,
 )
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 
 def variable_problems(view: StoreView, spec: ServiceSpec) -> Iterator[Problem]:

@@ -14,16 +14,16 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model.desired_slots import desired_node_ids
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
-from swarmpy.model.firewall import exposes_database
-from swarmpy.model.network import PREDEFINED
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.required_capabilities import missing_capability_warning, needed_capabilities, provides
-from swarmpy.model.required_levels import required_levels
-from swarmpy.model.service import Service
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec
+from swarmpy.model.cluster.firewall import exposes_database
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.deploys.required_levels import required_levels
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
+from swarmpy.model.networking.network import PREDEFINED
+from swarmpy.model.placement.desired_slots import desired_node_ids
+from swarmpy.model.placement.required_capabilities import missing_capability_warning, needed_capabilities, provides
+from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.service import Service
 
 
 def resolve_networks(view: StoreView, spec: ServiceSpec) -> ServiceSpec:

@@ -42,13 +42,16 @@ from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_d
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
-from swarmpy.model.helper_services import helped_name, is_helper
-from swarmpy.model.hook import HookState, is_hook_job
-from swarmpy.model.image_volumes import inherited_paths, with_image_volumes
+from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.old_formats import dropped_legacy_paths
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.service import (
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import UpdateState
+from swarmpy.model.storage.image_volumes import inherited_paths, with_image_volumes
+from swarmpy.model.validate import validate_service
+from swarmpy.model.workload.helper_services import helped_name, is_helper
+from swarmpy.model.workload.hook import HookState, is_hook_job
+from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.workload.service import (
     RegistryAuth,
     Service,
     ServiceVersion,
@@ -57,11 +60,8 @@ from swarmpy.model.service import (
     VersionOrigin,
     version_id,
 )
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.states import UpdateState
-from swarmpy.model.template import lasting_template, target_ports
-from swarmpy.model.validate import validate_service
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.workload.template import lasting_template, target_ports
+from swarmpy.model.workload.verdict import Baseline
 
 
 class WriteOptions(NamedTuple):

@@ -44,21 +44,21 @@ from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, SERVICES, TOKENS
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
+from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import NodeAbsence, NodeSpec
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import NodeAbsence, NodeSpec
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeRole
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion, SourceRevision
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import NodeVerdict
 from swarmpy.rpc.convert import fill, from_proto, pack, to_proto
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

@@ -46,12 +46,12 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transitions import give_up_missing_data
-from swarmpy.model.failures import count_restarts
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion, SourceRevision, version_id
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.task_counts import count_tasks
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.reports.task_counts import count_tasks
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.failures import count_restarts
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion, SourceRevision, version_id
+from swarmpy.model.workload.verdict import Baseline
 
 
 class ServicesApi:

@@ -19,7 +19,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SSO_ISSUERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
+from swarmpy.model.access.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security import sealing

@@ -19,8 +19,8 @@ from swarmpy.manager.api.users import check_digest, token_to_proto
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.access import Token, TokenKind
-from swarmpy.model.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
+from swarmpy.model.access.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
+from swarmpy.model.access.users import Token, TokenKind
 from swarmpy.model.validate.sso import is_secure_url
 from swarmpy.rate_limit import RateLimiter
 from swarmpy.security import sealing

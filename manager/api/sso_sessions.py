@@ -17,8 +17,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Token, TokenKind
-from swarmpy.model.sso import IssuerKind, IssuerSpec
+from swarmpy.model.access.sso import IssuerKind, IssuerSpec
+from swarmpy.model.access.users import Token, TokenKind
 from swarmpy.rpc.convert import pack, unpack
 from swarmpy.rpc.policy import PACKAGE
 

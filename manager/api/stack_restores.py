@@ -22,16 +22,16 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
-from swarmpy.model.backup import RestoredBackup
-from swarmpy.model.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
-from swarmpy.model.deploys import DeployedService, DeployTicket, StackDeploy
-from swarmpy.model.hook import HookState
-from swarmpy.model.restore_point import DataRestore, RestorePoint, SavedService, StackRestorePlan
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.template import lasting_template
-from swarmpy.model.update_defaults import is_database
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.restore_point import DataRestore, RestorePoint, SavedService, StackRestorePlan
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.template import lasting_template
+from swarmpy.model.workload.update_defaults import is_database
 
 
 def find_point(view: StoreView, stack: str) -> RestorePoint:

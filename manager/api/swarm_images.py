@@ -26,10 +26,10 @@ from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import CompactedError
-from swarmpy.model.access import Role
-from swarmpy.model.quota import quota_on
+from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.quota import quota_on
+from swarmpy.model.spec.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, ImageBlob, SwarmImage, SwarmImageStatus
 from swarmpy.model.states import Availability, NodeRole
-from swarmpy.model.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, ImageBlob, SwarmImage, SwarmImageStatus
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

@@ -11,8 +11,8 @@ from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, ResultPage, has_prefix,
 from swarmpy.manager.api.resolve import find_task
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 
 
 class TasksApi:

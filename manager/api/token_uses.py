@@ -16,7 +16,7 @@ from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.access import TokenUse
+from swarmpy.model.access.users import TokenUse
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -29,11 +29,11 @@ from swarmpy.manager.volumes.users import (
     next_task,
     require_stopped,
 )
-from swarmpy.model.node import Node
-from swarmpy.model.service import version_id
-from swarmpy.model.volume import check_volume_name
-from swarmpy.model.volume_copy import VolumeCopy
-from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.storage.volume import check_volume_name
+from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.workload.service import version_id
 from swarmpy.rpc.convert import fill
 
 MAX_VOLUMES_PER_REQUEST: Final = 20

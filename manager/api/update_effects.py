@@ -7,13 +7,13 @@ from typing import Final
 import msgspec
 
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.job import ScheduleStatus, append_run, has_failed
-from swarmpy.model.rollout_progress import requested_action
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.schedule import next_run_after
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.schedule import next_run_after
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, UpdateState
+from swarmpy.model.workload.job import ScheduleStatus, append_run, has_failed
+from swarmpy.model.workload.rollout_progress import requested_action
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service, UpdateStatus
 
 _RESUMED: Final = {
     UpdateState.PAUSED: (UpdateState.UPDATING, "update resumed"),

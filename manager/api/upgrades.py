@@ -16,7 +16,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import UPGRADES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.upgrades import requests
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
 from swarmpy.rpc.convert import fill, from_proto
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

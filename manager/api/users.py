@@ -23,7 +23,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.access import CallerIdentity, Grant, Token, TokenKind, User
+from swarmpy.model.access.users import CallerIdentity, Grant, Token, TokenKind, User
 from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate

@@ -10,9 +10,9 @@ from swarmpy.manager.api.configs_secrets import without_data
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TASKS, Table
-from swarmpy.model.cluster import Cluster, JoinTokens, RootCA
-from swarmpy.model.config import Config
-from swarmpy.model.secret import Secret
+from swarmpy.model.cluster.cluster import Cluster, JoinTokens, RootCA
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
 from swarmpy.rpc.convert import fill
 
 KINDS: Final[Mapping[int, Table[Any]]] = {

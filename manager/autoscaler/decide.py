@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.autoscaler.load import CpuLoad, ServiceLoad, TrafficLoad
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.service import Service
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.workload.service import Service
 from swarmpy.units import format_duration
 
 TOLERANCE: Final = 0.1

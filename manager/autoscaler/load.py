@@ -8,7 +8,7 @@ from statistics import fmean
 from typing import Final
 
 from swarmpy.manager.stats.samples import NodeStatsSample
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 WARM_UP_S: Final = 30.0
 """How long after becoming ready a task may still be using CPU to start."""

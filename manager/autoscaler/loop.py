@@ -17,8 +17,8 @@ from swarmpy.manager.stats.samples import NodeStatsSample
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.autoscaling import ScalingDecision
-from swarmpy.model.service import Service
+from swarmpy.model.spec.autoscaling import ScalingDecision
+from swarmpy.model.workload.service import Service
 
 CHECKS_PER_REPORT: Final = 5
 """Nodes report at different moments, so the load is checked several times in each of their periods."""

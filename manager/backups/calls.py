@@ -15,10 +15,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.backups.images import HeldImage, save_images
-from swarmpy.model.backup import BackupPoint, SavedBackup
-from swarmpy.model.backup_history import OwnerRecord
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.storage.backup import BackupPoint, SavedBackup
+from swarmpy.model.storage.backup_history import OwnerRecord
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.restic.bucket import check_bucket_exists
 from swarmpy.restic.lock import RepositoryLock
 from swarmpy.restic.repository import Repository, Write, open_repository

@@ -13,17 +13,17 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by, locate, newest_first
 from swarmpy.manager.volumes.users import claimed_mount
-from swarmpy.model.backup import barred_status_id, swarm_status_id
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.backup_target import BackupTarget, Ownership
-from swarmpy.model.image_volumes import is_image_volume
-from swarmpy.model.mounts import normalize_path
-from swarmpy.model.protection import backup_interval_s
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Mount
+from swarmpy.model.deploys.protection import backup_interval_s
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState
-from swarmpy.model.volume import OWNER_LABEL
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.backup import barred_status_id, swarm_status_id
+from swarmpy.model.storage.backup_target import BackupTarget, Ownership
+from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.service import Service
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,8 +16,8 @@ from swarmpy.manager.backups.targets import all_targets, unseal_access
 from swarmpy.manager.policy.swarm_images import ready_holders
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS
-from swarmpy.model.backup_target import BackupTarget, RepositoryAccess
-from swarmpy.model.swarm_image import SwarmImage
+from swarmpy.model.spec.swarm_image import SwarmImage
+from swarmpy.model.storage.backup_target import BackupTarget, RepositoryAccess
 from swarmpy.restic.repository import Repository
 from swarmpy.restic.snapshots import Bundle
 from swarmpy.security.recovery_key import repository_access

@@ -19,8 +19,8 @@ from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.policy.swarm_images import image_uses, ready_holders
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import Node
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.restic.process import CHUNK_BYTES
 from swarmpy.restic.repository import Repository, Write
 from swarmpy.restic.snapshots import Bundle

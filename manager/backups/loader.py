@@ -16,13 +16,9 @@ from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, ST
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.users import current_claims
-from swarmpy.model.backup import RestoredBackup
-from swarmpy.model.deploy_run import staged_id
-from swarmpy.model.helper_services import loader_name
-from swarmpy.model.mounts import backed_up_mounts
-from swarmpy.model.network import NONE
-from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import (
+from swarmpy.model.deploys.deploy_run import staged_id
+from swarmpy.model.networking.network import NONE
+from swarmpy.model.spec.service_spec import (
     NO_RESOURCES,
     STACK_LABEL,
     EndpointSpec,
@@ -34,8 +30,12 @@ from swarmpy.model.spec import (
     ServiceSpec,
 )
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
-from swarmpy.model.task import Task
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.mounts import backed_up_mounts
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.helper_services import loader_name
+from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.task import Task
 
 _ENDLESS_RETRIES: Final = 10**6
 """A database may fail its health check while it initializes or loads, which must not end the task."""

@@ -29,7 +29,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.hostnames import claimed_hostname
-from swarmpy.model.backup import BackupStatus, BackupWork, SavedBackup
+from swarmpy.model.storage.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
 
 MAX_ERROR_LENGTH: Final = 1000

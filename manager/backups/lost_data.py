@@ -17,10 +17,10 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
-from swarmpy.model.backup import LostData
-from swarmpy.model.node import Node, is_reachable
+from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.volume_claim import DataState, VolumeClaim
+from swarmpy.model.storage.backup import LostData
+from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 
 JOIN_TIMEOUT_S: Final = 30.0
 

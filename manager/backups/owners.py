@@ -1,6 +1,6 @@
 """Ownership checks before a backup: this swarm must own the target, and the stack the volume's repository.
 
-The records are in the target (`swarmpy/model/backup_history.py`), since two swarms share nothing else. Every recovery
+The records are in the target (`swarmpy/model/storage/backup_history.py`), since two swarms share nothing else. Every recovery
 gives a swarm a new identity, so the hosts that it has replaced stop writing if they return:
 
     event                              record   the original      the recovered swarm
@@ -27,9 +27,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.backup import BackupPoint, BackupStatus
-from swarmpy.model.backup_history import current_owner, next_record, without_other_swarms
-from swarmpy.model.backup_target import BackupTarget, Ownership, RepositoryAccess, TargetAccess
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.backup_history import current_owner, next_record, without_other_swarms
+from swarmpy.model.storage.backup_target import BackupTarget, Ownership, RepositoryAccess, TargetAccess
 from swarmpy.security.recovery_key import repository_access
 
 

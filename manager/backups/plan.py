@@ -28,12 +28,12 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.backup import TRIAL_PARTS, BackupStatus, BackupWork, SavedBackup, WorkStatus
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.node import is_reachable
-from swarmpy.model.schedule import is_too_far_ahead, next_run_after
-from swarmpy.model.spec import Schedule
+from swarmpy.model.cluster.node import is_reachable
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.schedule import is_too_far_ahead, next_run_after
+from swarmpy.model.spec.service_spec import Schedule
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.backup import TRIAL_PARTS, BackupStatus, BackupWork, SavedBackup, WorkStatus
 
 MAX_JOBS: Final = {BackupWork.BACKUP: 8, BackupWork.TRIAL: 2}
 MAX_JOBS_PER_NODE: Final = {BackupWork.BACKUP: 2, BackupWork.TRIAL: 1}

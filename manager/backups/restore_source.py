@@ -20,10 +20,10 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.backup import RestoredBackup
-from swarmpy.model.backup_target import RepositoryAccess
-from swarmpy.model.task import sanitize_text
-from swarmpy.model.volume_transfer import VolumeTransfer, staging_labels
+from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.backup_target import RepositoryAccess
+from swarmpy.model.storage.volume_transfer import VolumeTransfer, staging_labels
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.reasons import Reason
 from swarmpy.security.recovery_key import repository_access
 

@@ -18,11 +18,11 @@ from swarmpy.manager.volumes.companions import party
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.transitions import hand_over
 from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
-from swarmpy.model.backup import LostData, RestoredBackup
-from swarmpy.model.node import Node
-from swarmpy.model.shared_volumes import can_run_on
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import Availability
-from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.storage.backup import LostData, RestoredBackup
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 
 
 def with_lost_companions(view: StoreView, volumes: Sequence[str]) -> Sequence[str]:

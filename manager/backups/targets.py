@@ -10,7 +10,7 @@ from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.tables import BACKUP_TARGETS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.backup_target import BackupTarget, Ownership, TargetAccess
+from swarmpy.model.storage.backup_target import BackupTarget, Ownership, TargetAccess
 from swarmpy.rpc.convert import pack, unpack
 from swarmpy.security.sealing import seal, unseal
 

@@ -13,9 +13,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.mesh import MeshPhase
-from swarmpy.model.node import Node, NodeDescription, NodeSecurity, NodeSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSecurity, NodeSpec
+from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.states import Availability, NodeState
 from swarmpy.security.identity import BACKDATE_S
 from swarmpy.security.issuer import current_issuer

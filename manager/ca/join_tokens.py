@@ -12,8 +12,8 @@ from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.store.tables import JOIN_TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.join_token import MAX_JOIN_TOKENS, MAX_TTL_S, MAX_USES, LimitedJoinToken
+from swarmpy.model.access.join_token import MAX_JOIN_TOKENS, MAX_TTL_S, MAX_USES, LimitedJoinToken
+from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.states import NodeRole
 from swarmpy.security.tokens import parse_token, tokens_equal
 

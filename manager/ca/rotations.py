@@ -14,8 +14,8 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.cluster import Cluster, JoinTokens, NextRoot, RootCA
-from swarmpy.model.rotation import all_locked_by, nodes_needing_certificate
+from swarmpy.model.cluster.cluster import Cluster, JoinTokens, NextRoot, RootCA
+from swarmpy.model.cluster.rotation import all_locked_by, nodes_needing_certificate
 from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import unlock_key_id
 

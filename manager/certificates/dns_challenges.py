@@ -26,7 +26,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES, DNS_ZONES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.certificate import ChallengeRecord, DnsZone
+from swarmpy.model.networking.certificate import ChallengeRecord, DnsZone
 
 log = structlog.get_logger()
 

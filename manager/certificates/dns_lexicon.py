@@ -22,7 +22,7 @@ from swarmpy.manager.certificates.dns_credentials import update_secret_fix
 from swarmpy.manager.certificates.dns_lookups import has_value
 from swarmpy.manager.certificates.dns_provider import CHECK_PROVIDER
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.model.route import AcmeDnsSpec
+from swarmpy.model.networking.route import AcmeDnsSpec
 
 RFC_2136: Final = "ddns"
 _TSIG_KEY: Final = re.compile(r"[\w.-]+:[\w.-]+:[A-Za-z0-9+/]+=*")

@@ -29,7 +29,7 @@ import dns.resolver
 import dns.tsig
 
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.model.route import AcmeDnsSpec
+from swarmpy.model.networking.route import AcmeDnsSpec
 
 QUERY_TIMEOUT_S: Final = 2.0
 MAX_POLL_DELAY_S: Final = 10.0

@@ -19,7 +19,7 @@ import msgspec
 from swarmpy.aio.processes import run_process
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.model.route import AcmeDnsSpec
+from swarmpy.model.networking.route import AcmeDnsSpec
 from swarmpy.security.tls_client import fallback_bundle
 
 CHECK_PROVIDER: Final = "check that the DNS provider is up, and that every manager can reach it"

@@ -40,8 +40,8 @@ from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.model.certificate import INTERNAL_ROOT, IssuerKey
-from swarmpy.model.route import TlsMode
+from swarmpy.model.networking.certificate import INTERNAL_ROOT, IssuerKey
+from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import RootCaKeyPair, validity
 

@@ -8,8 +8,8 @@ from typing import Final, NamedTuple
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.certificate import Certificate
-from swarmpy.model.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.certificate import Certificate
+from swarmpy.model.networking.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec, RouteSpec, TlsMode
 
 INTERNAL_SOURCE: Final = "internal"
 ACME_PREFIX: Final = "acme:"

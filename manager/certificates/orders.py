@@ -35,7 +35,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.certificate import (
+from swarmpy.model.networking.certificate import (
     ACME_ACCOUNT,
     Certificate,
     ChallengeRecord,
@@ -43,7 +43,7 @@ from swarmpy.model.certificate import (
     IssuerKey,
     PendingOrder,
 )
-from swarmpy.model.route_status import EdgeNodeStatus
+from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import ServerCertificate, parse_bundle
 from swarmpy.security.x509 import new_key_pem
 

@@ -26,8 +26,8 @@ from swarmpy.manager.certificates.schedule import (
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.certificate import Certificate
-from swarmpy.model.route import TlsMode
+from swarmpy.model.networking.certificate import Certificate
+from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.x509 import valid_from
 
 log = structlog.get_logger()

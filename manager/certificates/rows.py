@@ -17,7 +17,7 @@ from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.certificate import Certificate, IssuanceFailure
+from swarmpy.model.networking.certificate import Certificate, IssuanceFailure
 from swarmpy.security import sealing
 from swarmpy.security.server_certificates import ServerCertificate
 

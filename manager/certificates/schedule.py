@@ -10,8 +10,8 @@ from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import ACME_PREFIX, NeededCertificate
-from swarmpy.model.certificate import Certificate, IssuanceFailure, PendingOrder
-from swarmpy.model.route import TlsMode
+from swarmpy.model.networking.certificate import Certificate, IssuanceFailure, PendingOrder
+from swarmpy.model.networking.route import TlsMode
 from swarmpy.security import x509
 from swarmpy.security.server_certificates import CLOCK_SKEW_S
 

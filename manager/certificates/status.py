@@ -10,9 +10,9 @@ from swarmpy.manager.certificates.needs import HostCertificates, NeededCertifica
 from swarmpy.manager.certificates.schedule import is_from_the_future
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.certificate import Certificate
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.route_status import CertificateState, CertificateStatus, RouteStatus
+from swarmpy.model.networking.certificate import Certificate
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route_status import CertificateState, CertificateStatus, RouteStatus
 from swarmpy.security.server_certificates import format_time
 
 SET_DNS_PROVIDER: Final = "`swarmpy swarm update --acme-dns PROVIDER --acme-dns-zone ZONE --acme-dns-secret SECRET`"

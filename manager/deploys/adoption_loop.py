@@ -19,8 +19,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.adoption import TRANSFER_ID, Adoption, AttemptPhase, SurveyQuery
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.deploys.adoption import TRANSFER_ID, Adoption, AttemptPhase, SurveyQuery
+from swarmpy.model.storage.volume_copy import VolumeCopy
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient

@@ -21,9 +21,9 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transitions import give_up_volumes
 from swarmpy.manager.volumes.users import active_transfer, claims_on, volume_users
-from swarmpy.model.adoption import GIVEN_UP_MESSAGE, Adoption, AdoptionAttempt, AttemptPhase
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.deploys.adoption import GIVEN_UP_MESSAGE, Adoption, AdoptionAttempt, AttemptPhase
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.storage.volume_copy import VolumeCopy
 
 
 def attempt_of(view: StoreView, stack: str) -> AdoptionAttempt:

@@ -28,17 +28,17 @@ from swarmpy.manager.deploys.undoing import reason_to_stay
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
-from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
-from swarmpy.model.renames import may_be_second_copy
-from swarmpy.model.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.run_once import runs_once
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase
+from swarmpy.model.deploys.renames import may_be_second_copy
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.reports.task_counts import count_tasks
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
-from swarmpy.model.task_counts import count_tasks
+from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.workload.run_once import runs_once
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.plan import (
     RESTART_TIMEOUT_S,
     STOP_MARGIN_S,

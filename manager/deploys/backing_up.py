@@ -30,18 +30,18 @@ from swarmpy.manager.policy.update_policy import is_rollback_target
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.backup import BackupWork, RestoredBackup
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.engines import find_engine
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.protection import keep_backups
-from swarmpy.model.restore_point import BackupRequest, RestorePoint, SavedService
-from swarmpy.model.service import Service
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.deploys.protection import keep_backups
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.states import TaskState
-from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.storage.backup import BackupWork, RestoredBackup
+from swarmpy.model.storage.engines import find_engine
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import has_new_image_for_data
 from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, takes_data
 from swarmpy.units import human_bytes
 

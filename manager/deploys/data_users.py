@@ -10,14 +10,14 @@ from collections.abc import Iterable
 
 from swarmpy.manager.store.tables import NETWORKS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.engines import runs_only_server
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.network import NONE
-from swarmpy.model.restore_point import SavedService
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.networking.network import NONE
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.engines import runs_only_server
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.restore_point import SavedService
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import is_database
 
 
 def stack_services(view: StoreView, stack: str) -> list[Service]:

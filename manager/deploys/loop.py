@@ -26,8 +26,8 @@ from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICE
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.deploy_run import DeployPhase
-from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.deploys.deploy_run import DeployPhase
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 
 INTERVAL_S: Final = 1.0
 """Results depend on tasks and on time, so the loop polls while any deploy is unfinished."""

@@ -31,11 +31,17 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, TABLES, Scope
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
-from swarmpy.model.deploy_run import DeployEventKind, DeployPhase
-from swarmpy.model.deploys import MAX_DEPLOYS, DeployedService, DeployResult, StackDeploy, superseded_message
-from swarmpy.model.service import Service
+from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.deploy_run import DeployEventKind, DeployPhase
+from swarmpy.model.deploys.stack_deploy import (
+    MAX_DEPLOYS,
+    DeployedService,
+    DeployResult,
+    StackDeploy,
+    superseded_message,
+)
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import Service
 
 REMOVED_MESSAGE: Final = "the stack was removed or deployed again during this deploy: see `swarmpy stack ls`"
 _STACK_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.STACK)

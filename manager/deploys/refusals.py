@@ -9,8 +9,8 @@ from swarmpy.manager.deploys import restoring
 from swarmpy.manager.deploys.applying import remaining_removals, removal
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase
-from swarmpy.model.deploys import DeployResult, StackDeploy
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.reasons import Reason
 
 INTERNAL_ERROR: Final = "an internal error stopped it: find `deploy_failed` in the leader's log, and report it"

@@ -33,7 +33,7 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import serving_tasks
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploy_run import (
+from swarmpy.model.deploys.deploy_run import (
     DeployEvent,
     DeployEventKind,
     DeployPhase,
@@ -41,14 +41,14 @@ from swarmpy.model.deploy_run import (
     RegressionTest,
     WorkingEntryPoint,
 )
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
-from swarmpy.model.renames import has_same_command
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.service import Service
-from swarmpy.model.smoke_test import has_responded
+from swarmpy.model.deploys.renames import has_same_command
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import Runtime
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.smoke_test import has_responded
+from swarmpy.model.workload.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep
 
 FAILING_S: Final = 30.0

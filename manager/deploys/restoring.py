@@ -28,12 +28,12 @@ from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.transfers import requests
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.restore_point import DataRestore
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.storage.restore_point import DataRestore
+from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.workload.task import Task
 from swarmpy.stack.plan import RESTART_TIMEOUT_S
 
 

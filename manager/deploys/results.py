@@ -14,14 +14,14 @@ from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.deploy_run import DeployPhase
-from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
-from swarmpy.model.history import HistoryEntry, VersionOutcome
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.template import lasting_template
-from swarmpy.model.urls import site_urls
-from swarmpy.model.verdict import RECOVERY_WAIT_S, VerdictState
+from swarmpy.model.deploys.deploy_run import DeployPhase
+from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.reports.urls import site_urls
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.template import lasting_template
+from swarmpy.model.workload.verdict import RECOVERY_WAIT_S, VerdictState
 
 SILENCE_S: Final = 60.0
 """A deploy's client is presumed gone if the deploy makes no progress for this long and waits for no service."""

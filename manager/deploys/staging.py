@@ -14,7 +14,7 @@ from swarmpy.manager.deploys.steps import with_events, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.deploy_run import (
+from swarmpy.model.deploys.deploy_run import (
     MAX_STAGED_BYTES,
     DeployEventKind,
     DeployPhase,
@@ -24,10 +24,10 @@ from swarmpy.model.deploy_run import (
     StagedService,
     staged_id,
 )
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.validate import validate_service
+from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.stack.order import StackService
 from swarmpy.stack.plan import deploy_digest, deploy_order
 

@@ -14,15 +14,15 @@ from swarmpy.manager.policy.restored_policy import newest_payload
 from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploy_report import lasting_changes
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DesiredService, StagedService
-from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
-from swarmpy.model.endpoints import SmokeTest
-from swarmpy.model.hook import HookState
-from swarmpy.model.service import Service
-from swarmpy.model.spec import FileReference, ServiceSpec
+from swarmpy.model.deploys.deploy_report import lasting_changes
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DesiredService, StagedService
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.networking.endpoints import SmokeTest
+from swarmpy.model.spec.service_spec import FileReference, ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.verdict import Baseline
 from swarmpy.stack.plan import DeployAction, DeployStep, plan_service
 
 MAX_WAIT_S: Final = 86_400.0

@@ -26,16 +26,16 @@ from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.hook import HookState
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, TaskState, enum_name
-from swarmpy.model.task import Task
-from swarmpy.model.template import lasting_template
-from swarmpy.model.update_defaults import has_new_image_for_data
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import lasting_template
+from swarmpy.model.workload.update_defaults import has_new_image_for_data
 from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
 
 _RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)

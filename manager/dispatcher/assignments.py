@@ -32,18 +32,18 @@ from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
-from swarmpy.model.check_context import CheckContext
-from swarmpy.model.endpoints import PortHistory
-from swarmpy.model.health_policy import HealthPolicy
-from swarmpy.model.hook import is_hook_job
-from swarmpy.model.image_volumes import for_worker, is_image_volume
-from swarmpy.model.local_restart import LocalRestartPolicy, local_restart_policy
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.run_once import may_run_once
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.networking.endpoints import PortHistory
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.image_volumes import for_worker, is_image_volume
+from swarmpy.model.workload.check_context import CheckContext
+from swarmpy.model.workload.health_policy import HealthPolicy
+from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.model.workload.local_restart import LocalRestartPolicy, local_restart_policy
+from swarmpy.model.workload.network_rows import to_network_row
+from swarmpy.model.workload.run_once import may_run_once
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import fill, to_proto
 
 MAX_TEMPLATE_CACHE_BYTES: Final = 8 * 1024 * 1024

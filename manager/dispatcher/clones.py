@@ -1,4 +1,4 @@
-"""Detection and refusal of a second machine with a node's identity. `swarmpy/model/clones.py` has the rule.
+"""Detection and refusal of a second machine with a node's identity. `swarmpy/model/cluster/clones.py` has the rule.
 
 A message can arrive after its sender has rebooted. A machine therefore counts as heard after another only if it has
 replied to a probe that was sent after the other was heard.
@@ -20,10 +20,10 @@ from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.clones import find_clone, is_known_clone, is_refused, with_clone, without_current_machine
-from swarmpy.model.node import CloneState, Node, NodeClone
+from swarmpy.model.cluster.clones import find_clone, is_known_clone, is_refused, with_clone, without_current_machine
+from swarmpy.model.cluster.node import CloneState, Node, NodeClone
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.reasons import Reason
 
 MAX_PROBE_WAIT_S: Final = 4.0

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.ids import short_id
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.endpoints import Backend, Neighbour, ServiceEndpoint, ServiceNetwork
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import Backend, Neighbour, ServiceEndpoint, ServiceNetwork
+from swarmpy.model.workload.attachment import ContainerAttachment
 
 
 def is_up(row: ContainerAttachment, node: Node) -> bool:

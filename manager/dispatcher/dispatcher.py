@@ -49,13 +49,13 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
-from swarmpy.model.clones import is_refused
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import AbsenceCause, Node, client_addresses
+from swarmpy.model.cluster.clones import is_refused
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import AbsenceCause, Node, client_addresses
+from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.route_status import EdgeNodeStatus
 from swarmpy.model.states import NodeRole, NodeState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 log = structlog.get_logger()
 

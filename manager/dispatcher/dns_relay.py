@@ -12,7 +12,7 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 QUERY_TIMEOUT_S: Final = 8.0
 

@@ -16,9 +16,9 @@ from swarmpy.manager.policy.proxy_protocol import excluded_sources, unknown_addr
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
 from swarmpy.manager.store.tables import ISSUER_KEYS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.certificate import ACME_ACCOUNT
-from swarmpy.model.node import Node
-from swarmpy.model.route import DEFAULT_EDGE, RouteSpec, TlsMode
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.certificate import ACME_ACCOUNT
+from swarmpy.model.networking.route import DEFAULT_EDGE, RouteSpec, TlsMode
 from swarmpy.rpc.convert import to_proto
 
 MAX_REMOVALS: Final = 10_000

@@ -18,8 +18,8 @@ from swarmpy.manager.policy.rollout_traffic import is_under_analysis, rollout_ba
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.endpoints import (
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import (
     ENCODER,
     Backend,
     EndpointsUpdate,
@@ -29,15 +29,15 @@ from swarmpy.model.endpoints import (
     ServiceNetwork,
     TaskHostPorts,
 )
-from swarmpy.model.hostnames import first_hostname, task_hostname
-from swarmpy.model.mounts import is_per_task
-from swarmpy.model.network import PREDEFINED
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.node import Node
-from swarmpy.model.rollout_progress import is_rolling_out, is_withheld
-from swarmpy.model.service import Service
+from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.states import EndpointMode, MountType, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import is_per_task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.hostnames import first_hostname, task_hostname
+from swarmpy.model.workload.network_rows import to_network_row
+from swarmpy.model.workload.rollout_progress import is_rolling_out, is_withheld
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_HISTORY_UPDATES: Final = 256
 MAX_HISTORY_BYTES: Final = 16 * 1024 * 1024

@@ -37,11 +37,11 @@ from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.newer_copies import left_behind_claims, moved_directories, outdated_claims, unknown_writes
 from swarmpy.manager.volumes.reports import report_from_proto
 from swarmpy.manager.volumes.users import claim_users
-from swarmpy.model.node import Capability
-from swarmpy.model.state_history import NewerState, StateMark
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.cluster.state_history import NewerState, StateMark
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task, sanitize_text
-from swarmpy.model.volume_copy import VolumeReport
+from swarmpy.model.storage.volume_copy import VolumeReport
+from swarmpy.model.workload.task import Task, sanitize_text
 from swarmpy.reasons import Reason
 
 CHECK_INTERVAL_S: Final = 1.0

@@ -22,8 +22,8 @@ import math
 from collections.abc import Container, Iterable, Set
 from typing import Final, NamedTuple
 
-from swarmpy.model.absence import MAX_MISSED_HEARTBEATS, MAX_MISSED_IN_PARTITION
-from swarmpy.model.node import AbsenceCause
+from swarmpy.model.cluster.node import AbsenceCause
+from swarmpy.model.workload.absence import MAX_MISSED_HEARTBEATS, MAX_MISSED_IN_PARTITION
 
 OVERDUE_AFTER_PERIODS: Final = 1.25
 MAX_MISSED_AFTER_FAILOVER: Final = 6

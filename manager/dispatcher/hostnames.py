@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 
 MAX_FORMER_HOSTNAMES: Final = 8
 

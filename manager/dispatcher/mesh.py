@@ -10,8 +10,9 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.mesh import (
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeMesh
+from swarmpy.model.networking.mesh import (
     MAX_ENDPOINTS,
     MAX_UNDERLAY_MTU,
     MIN_UNDERLAY_MTU,
@@ -21,7 +22,6 @@ from swarmpy.model.mesh import (
     MeshPhase,
     MeshReport,
 )
-from swarmpy.model.node import Node, NodeMesh
 
 MAX_PROBLEM_LENGTH: Final = 1000
 _PUBLIC_KEY: Final = re.compile(r"[A-Za-z0-9+/]{42}[AEIMQUYcgkosw048]=")

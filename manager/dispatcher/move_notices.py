@@ -17,7 +17,7 @@ from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import address_family
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.ping import MoveNotice
+from swarmpy.model.networking.ping import MoveNotice
 from swarmpy.security.identity import Identity
 
 INTERVAL_S: Final = 2.0

@@ -12,9 +12,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODE_SILENCES, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
-from swarmpy.model.node import AbsenceCause, Node, NodeAbsence, NodeSilences, is_reachable
+from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence, NodeSilences, is_reachable
 from swarmpy.model.states import NodeState
+from swarmpy.model.workload.absence import MAX_MISSED_HEARTBEATS
 
 _NO_SILENCES: Final = NodeSilences(id="silences")
 

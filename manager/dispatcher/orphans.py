@@ -12,9 +12,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import awaits_confirmation
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import awaits_confirmation
+from swarmpy.model.workload.task import Task
 
 ORPHAN_AFTER_S: Final = 24 * 3600.0
 SCAN_INTERVAL_S: Final = 60.0

@@ -16,7 +16,7 @@ from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 BURST_MESSAGES: Final = 1000
 """Burst size of the token bucket, in messages."""

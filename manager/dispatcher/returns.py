@@ -15,11 +15,11 @@ from typing import Final
 from swarmpy.manager.policy.overlap import must_not_overlap
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import may_run_tasks
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.old_formats import node_absence
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import may_run_tasks
+from swarmpy.model.workload.task import Task
 
 TOGETHER_S: Final = 30.0
 """Nodes that were marked down within this time of each other probably have the same problem."""

@@ -30,12 +30,12 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import find_cluster
 from swarmpy.manager.volumes.reports import report_from_proto
-from swarmpy.model.clones import former_boots
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
+from swarmpy.model.cluster.clones import former_boots
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.cluster.node import Capability, ManagerStatus, NodeDescription, NodeSecurity, UnservedPort
+from swarmpy.model.cluster.upgrade_path import old_joiner_message
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import TaskStatus, sanitize_text
-from swarmpy.model.upgrade_path import old_joiner_message
+from swarmpy.model.workload.task import TaskStatus, sanitize_text
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
 

@@ -24,13 +24,13 @@ from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model.clones import is_refused
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.firewall import FirewallSettings
+from swarmpy.model.cluster.clones import is_refused
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.firewall import FirewallSettings
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.rotation import issuing_digest
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import Node
-from swarmpy.model.rotation import issuing_digest
+from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.model.states import NodeRole
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto

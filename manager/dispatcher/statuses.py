@@ -17,9 +17,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import record_image_volumes
-from swarmpy.model.failures import record_status
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.workload.failures import record_status
+from swarmpy.model.workload.task import Task, TaskStatus
 
 MAX_QUEUED_BYTES: Final = 32 << 20
 """The size limit of the queue of task status reports. When it is full, each worker's next batch waits outside it."""

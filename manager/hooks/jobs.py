@@ -11,16 +11,16 @@ from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import rule_on_task
-from swarmpy.model.hook import HookRun, HookState, hook_job_name
-from swarmpy.model.job import Run
-from swarmpy.model.rollout import UpdateHook
-from swarmpy.model.rollout_progress import requested_action, rollout_stage
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import ServiceSpec, UpdateConfig
+from swarmpy.model.spec.rollout import UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import RunState, TaskState, UpdateOrder, VolumeAffinity
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import rule_on_task
+from swarmpy.model.workload.hook import HookRun, HookState, hook_job_name
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.rollout_progress import requested_action, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.task import Task
 from swarmpy.units import format_duration
 
 

@@ -18,8 +18,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.service import Service
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.service import Service
 
 POLL_INTERVAL_S: Final = 0.5
 """How often timeouts and stopping tasks are checked, while a hook is due or running."""

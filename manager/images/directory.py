@@ -16,8 +16,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.states import NodeRole
-from swarmpy.model.swarm_image import SwarmImage
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

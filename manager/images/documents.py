@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage, repository
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, repository
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import LAYERS, MAX_LAYERS, Descriptor, Index, Manifest, decode, digest_of, media_type_of
 from swarmpy.registry.platforms import normalize_platform

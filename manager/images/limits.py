@@ -7,7 +7,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.swarm_image import SwarmImage, is_swarm_image, stored_bytes
+from swarmpy.model.spec.swarm_image import SwarmImage, is_swarm_image, stored_bytes
 from swarmpy.registry.platforms import Platform, normalize_platform, rank_platform
 from swarmpy.units import human_bytes
 

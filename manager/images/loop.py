@@ -20,8 +20,8 @@ from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.model.node import Node
-from swarmpy.model.swarm_image import SwarmImage
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.swarm_image import SwarmImage
 
 POLL_INTERVAL_S: Final = 10.0
 """Services are polled instead of watched, because they change often and affect only when an image expires."""

@@ -19,9 +19,9 @@ from msgspec.structs import replace
 from swarmpy.manager.policy.swarm_images import can_hold, has_task_with, holders, nodes_with_tasks, ready_holders
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.swarm_image import COPIES, SwarmImage
 from swarmpy.model.states import NodeRole
-from swarmpy.model.swarm_image import COPIES, SwarmImage
 
 NEW_IMAGE_GRACE_S: Final = 24 * 3600.0
 """How long an unfinished upload, or an image that no service has used yet, is kept."""

@@ -12,8 +12,8 @@ from swarmpy.manager.leadership.initial_state import has_old_level, wait_for_sup
 from swarmpy.manager.raft.types import LeadershipStatus, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.model.node import ManagerStatus
-from swarmpy.model.upgrade_path import old_manager_message
+from swarmpy.model.cluster.node import ManagerStatus
+from swarmpy.model.cluster.upgrade_path import old_manager_message
 
 LEVEL_WAIT_S: Final = 8.0
 

@@ -17,8 +17,8 @@ from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.model.node import Node
-from swarmpy.model.stats_report import DiskSample, StatsReport
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats_report import DiskSample, StatsReport
 
 POLL_INTERVAL_S: Final = 1.0
 

@@ -15,9 +15,9 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster, get_cluster
 from swarmpy.manager.store.watch import CompactedError
+from swarmpy.model.cluster.seed import SEED_FILE, ClusterSeed
+from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.features import LAST_LEVEL
-from swarmpy.model.seed import SEED_FILE, ClusterSeed
-from swarmpy.model.upgrade import UpgradeState
 from swarmpy.security.sealing import unseal
 
 log = structlog.get_logger()

@@ -17,7 +17,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec, with_spec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec, with_spec
 from swarmpy.model.states import NodeRole
 from swarmpy.retry import retry
 

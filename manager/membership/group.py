@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.raft.types import ConfState, MembershipChangeEntry, RaftStatus, ReplicationMode
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeRole
 from swarmpy.reasons import Reason
 

@@ -8,7 +8,7 @@ import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.membership.group import RaftGroup
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeRole
 
 _log: Final = structlog.get_logger()

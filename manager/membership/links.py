@@ -34,7 +34,7 @@ from swarmpy.manager.membership.loop import LONE_POLL_INTERVAL_S
 from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 
 # ruff: noqa: N802  # the method has the name that the proto gives it
 

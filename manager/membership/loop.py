@@ -30,8 +30,8 @@ from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import find_cluster, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.node import Node, with_spec
-from swarmpy.model.upgrade import UPGRADE_ID
+from swarmpy.model.cluster.node import Node, with_spec
+from swarmpy.model.cluster.upgrade import UPGRADE_ID
 
 log = structlog.get_logger()
 

@@ -26,7 +26,7 @@ from swarmpy.manager.raft.log.key_file import key_file_path, load_or_create_key
 from swarmpy.manager.raft.types import LogMetadata
 from swarmpy.model import features
 from swarmpy.model.base import Model
-from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity

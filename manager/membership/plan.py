@@ -10,10 +10,10 @@ import msgspec
 
 from swarmpy.manager.membership.group import active_members, has_quorum_without, member_ids_of, responsive_members
 from swarmpy.manager.raft.types import RaftStatus, ReplicationMode
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.upgrade import Upgrade
 from swarmpy.model.states import NodeRole
-from swarmpy.model.upgrade import Upgrade
 
 MAX_LEARNER_LAG: Final = 100
 """The most log entries by which a learner may lag and still be promoted to voter. It catches up before the promotion is

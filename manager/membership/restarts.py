@@ -10,7 +10,7 @@ from swarmpy.errors import precondition
 from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 
 
 @dataclass(frozen=True)

@@ -20,8 +20,8 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.model.mesh import MIN_UNDERLAY_MTU, MeshPhase, MeshReport, MeshSpec, MeshStatus
-from swarmpy.model.node import Capability, Node, NodeMesh
+from swarmpy.model.cluster.node import Capability, Node, NodeMesh
+from swarmpy.model.networking.mesh import MIN_UNDERLAY_MTU, MeshPhase, MeshReport, MeshSpec, MeshStatus
 
 
 class Admissions(NamedTuple):

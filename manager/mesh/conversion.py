@@ -28,12 +28,12 @@ from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.reboots.plan import NodeRebootPlanner, SetReboot, canceled, turn_order
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.desired_slots import reports_shutdown
-from swarmpy.model.mesh import MeshPhase, MeshStatus
-from swarmpy.model.node import Node, NodeMesh
-from swarmpy.model.ping import PingResult
-from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeMesh
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.networking.mesh import MeshPhase, MeshStatus
+from swarmpy.model.networking.ping import PingResult
+from swarmpy.model.placement.desired_slots import reports_shutdown
 
 MAX_PROBLEMS: Final = 20
 

@@ -18,10 +18,10 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.mesh import MeshPhase, MeshSpec, MeshStatus
-from swarmpy.model.node import Node
-from swarmpy.model.ping import PingResult
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.mesh import MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.networking.ping import PingResult
 
 _log: Final = structlog.get_logger()
 

@@ -16,11 +16,11 @@ from swarmpy.manager.reboots import requests as reboot_requests
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.data_moves import bounded
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec
-from swarmpy.model.node import Node
-from swarmpy.model.reboot import NodeReboot
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.reboot import NodeReboot
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec
 from swarmpy.model.validate.mesh import check_mesh, with_free_range
 
 

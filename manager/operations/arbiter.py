@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.reports.operation import Operation, OperationKind
 
 
 class Stage(enum.IntEnum):

@@ -8,8 +8,8 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.policy.restore_points import holds_tasks
 from swarmpy.manager.store.tables import STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploy_run import DeployPhase
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.deploys.deploy_run import DeployPhase
+from swarmpy.model.reports.operation import Operation, OperationKind
 
 
 def deploy_operations(view: StoreView) -> Iterator[Operation]:

@@ -23,16 +23,16 @@ from swarmpy.manager.store.tables import (
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import is_away, mounted_volumes, volume_users
-from swarmpy.model.backup import BackupStatus, BackupWork
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.mesh import MeshPhase
-from swarmpy.model.node import Node
-from swarmpy.model.operation import Operation, OperationKind
-from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.task import Task
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeState, UpgradeStep
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeState, UpgradeStep
+from swarmpy.model.networking.mesh import MeshPhase
+from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.workload.task import Task
 
 _TURN_STAGES: Final = {
     RebootStep.QUEUED: Stage.QUEUED,

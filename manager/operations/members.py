@@ -15,13 +15,13 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.policy.update_policy import trusted_at
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.desired_slots import is_shutting_down
-from swarmpy.model.issues import Remedy
-from swarmpy.model.members import describe_member_wait, has_members, missing_members
-from swarmpy.model.node import is_reachable
-from swarmpy.model.reboot import NodeReboot
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.alerts.issues import Remedy
+from swarmpy.model.cluster.node import is_reachable
+from swarmpy.model.cluster.reboot import NodeReboot
+from swarmpy.model.placement.desired_slots import is_shutting_down
+from swarmpy.model.workload.members import describe_member_wait, has_members, missing_members
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 STATUS_REPORT_S: Final = 5.0
 """How long a node that has returned gets to report its tasks. Until then, their statuses are from before it left."""

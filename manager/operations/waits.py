@@ -14,9 +14,9 @@ from swarmpy.manager.operations.members import AwaitedMembers, awaited_members
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.backup import BackupWork
-from swarmpy.model.node import Node
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.model.storage.backup import BackupWork
 
 
 class Operations:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.slot_id import SlotId
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,18 +20,18 @@ from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.failures import MAX_FAILURE_TIMES
-from swarmpy.model.history import MAX_VERSIONS
-from swarmpy.model.image_volumes import add_image_volumes
-from swarmpy.model.job import Run
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus, VersionOrigin, version_id
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.deploys.history import MAX_VERSIONS
 from swarmpy.model.states import HealthAction, RunState, TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.template import target_ports
-from swarmpy.model.verdict import VersionVerdict
+from swarmpy.model.storage.image_volumes import add_image_volumes
+from swarmpy.model.workload.failures import MAX_FAILURE_TIMES
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.restart import exited_on_its_own
+from swarmpy.model.workload.rollout_status import RolloutStatus
+from swarmpy.model.workload.service import Service, UpdateStatus, VersionOrigin, version_id
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import target_ports
+from swarmpy.model.workload.verdict import VersionVerdict
 
 _MAX_SERVICE_ROWS: Final = 2 + MAX_VERSIONS
 """Maximum rows written by a status change: the service and, for a rollback, the restored version and the history."""

@@ -15,14 +15,14 @@ from swarmpy.manager.orchestrator.lanes import has_canary
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
 from swarmpy.manager.policy.update_policy import format_deadline, progress_deadline_s
-from swarmpy.model.failures import all_runs
-from swarmpy.model.restart import is_blamed_for_exit
-from swarmpy.model.rollout_progress import canary_count
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.failures import all_runs
+from swarmpy.model.workload.restart import is_blamed_for_exit
+from swarmpy.model.workload.rollout_progress import canary_count
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,11 +8,11 @@ from swarmpy.manager.orchestrator.version_facts import VersionFacts
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import placement_affinity
-from swarmpy.model.absence import SlotData
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.workload.absence import SlotData
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 UnsavedFilesLookup = Callable[[str], Sequence[UnsavedFiles] | None]
 

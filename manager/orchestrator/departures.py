@@ -16,10 +16,10 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.successors import must_not_rerun
 from swarmpy.manager.orchestrator.symptoms import STEADY_PROBE_S
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
-from swarmpy.model.absence import TaskFate
-from swarmpy.model.node import is_reachable
+from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import TaskFate
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 HANDOVER_TIMEOUT_S: Final = 60.0

@@ -10,11 +10,11 @@ import msgspec
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.orchestrator.history import creation_order
-from swarmpy.model.job import Run, ScheduleStatus, append_run
-from swarmpy.model.schedule import MAX_COUNTED, find_due_runs, is_too_far_ahead, next_run_after
-from swarmpy.model.service import Service
+from swarmpy.model.spec.schedule import MAX_COUNTED, find_due_runs, is_too_far_ahead, next_run_after
 from swarmpy.model.states import ConcurrencyPolicy, RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run, ScheduleStatus, append_run
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 RETRY_INTERVAL_S: Final = 3600.0
 """Retry interval for a schedule that this manager cannot evaluate."""

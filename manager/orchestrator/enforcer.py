@@ -24,10 +24,10 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.companions import readers_left_behind
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.spec import Placement, TaskSpec
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.spec.service_spec import Placement, TaskSpec
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 _log = structlog.get_logger()
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 _TRIES_PER_NODE: Final = 5
 """A global service's slots take turns, since a successor may fail only because of the node that it is pinned to."""

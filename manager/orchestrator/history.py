@@ -9,13 +9,13 @@ from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import awaits_confirmation
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.rollout_progress import stable_version
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import awaits_confirmation
+from swarmpy.model.workload.rollout_progress import stable_version
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 _MIN_HISTORY_DURING_UPDATE: Final = 2
 """Tasks per slot that an update needs: the latest and its predecessor."""

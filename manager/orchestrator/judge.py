@@ -40,30 +40,30 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.symptoms import STEADY_PROBE_S
 from swarmpy.manager.policy.baseline import REGRESSION_HINT, is_taking_over
 from swarmpy.manager.policy.update_policy import is_rollback
-from swarmpy.model.desired_slots import DesiredSlotState
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.failures import all_runs
-from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
-from swarmpy.model.job import Run
-from swarmpy.model.members import describe_wait
-from swarmpy.model.restart import (
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.placement.desired_slots import DesiredSlotState
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.states import RunState, TaskState, UpdateState
+from swarmpy.model.workload.failures import all_runs
+from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.restart import (
     exited_on_its_own,
     is_blamed_for_exit,
     is_excused_loss,
     ready_duration_s,
     should_restart,
 )
-from swarmpy.model.retries import describe_given_up, has_given_up, is_retried
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
-from swarmpy.model.second_tries import EARLY_S
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.states import RunState, TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
+from swarmpy.model.workload.retries import describe_given_up, has_given_up, is_retried
+from swarmpy.model.workload.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
+from swarmpy.model.workload.second_tries import EARLY_S
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import human_duration
 

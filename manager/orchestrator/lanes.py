@@ -15,14 +15,14 @@ from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTas
 from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.rollout_progress import is_canary, is_retired
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.second_tries import has_failed_smoke_test
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import exited_on_its_own
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.second_tries import has_failed_smoke_test
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 class SlotLanes(NamedTuple):  # built twice per slot and pass, and cheaper than a frozen dataclass

@@ -33,15 +33,15 @@ from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, 
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
-from swarmpy.model.members import has_members
-from swarmpy.model.service import MemberWait, Service
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.placement.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.unsaved_files import UnsavedFiles
-from swarmpy.model.verdict import VerdictState, VersionVerdict
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.members import has_members
+from swarmpy.model.workload.service import MemberWait, Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 
 T = TypeVar("T")
 

@@ -17,10 +17,10 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan
 from swarmpy.manager.policy.update_policy import active_policy
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.service import MemberWait
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import MemberWait
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 class MemberGuard:

@@ -9,14 +9,14 @@ from typing import Final
 
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
-from swarmpy.model.constraints import get_node_value, spread_key
-from swarmpy.model.desired_slots import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
-from swarmpy.model.job import Run
-from swarmpy.model.mounts import is_per_slot, local_mounts
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.cluster.constraints import get_node_value, spread_key
+from swarmpy.model.placement.desired_slots import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
 from swarmpy.model.states import ModeKind, MountType, RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import is_per_slot, local_mounts
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 Slots = Mapping[SlotId, Sequence[Task]]
 """A service's tasks grouped by slot, oldest first."""

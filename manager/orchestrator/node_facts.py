@@ -11,16 +11,16 @@ from swarmpy.manager.orchestrator.version_facts import VersionFacts
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import stays_with_volumes
-from swarmpy.model.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
-from swarmpy.model.desired_slots import is_shutting_down
-from swarmpy.model.host_programs import ProgramFault, describe_faults
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.required_capabilities import blocking_faults, evicting_faults
-from swarmpy.model.rollout_progress import is_canary, is_retired, is_update_open
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.cluster.host_programs import ProgramFault, describe_faults
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.placement.desired_slots import is_shutting_down
+from swarmpy.model.placement.required_capabilities import blocking_faults, evicting_faults
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import UNAFFECTED, FateDecision, SlotData, TaskFate, rule_on_task
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired, is_update_open
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 class NodeFacts:

@@ -20,10 +20,10 @@ from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.policy.update_policy import has_fallen_back, is_rollback, prefers_start_first
 from swarmpy.manager.volumes.hostnames import effective_hostname
 from swarmpy.model import old_formats
-from swarmpy.model.node import is_reachable
-from swarmpy.model.restart import restart_delay_end
+from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import restart_delay_end
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

@@ -12,8 +12,8 @@ from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VER
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.model.payloads import file_references, split_payload_id
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.spec.payloads import file_references, split_payload_id
+from swarmpy.model.spec.service_spec import TaskSpec
 
 SCAN_DELAY_S: Final = 1.0
 """Pause between scans, which take several milliseconds with thousands of services."""

@@ -12,11 +12,11 @@ from swarmpy.manager.orchestrator.judge import Finding, failure_hint, judge_upda
 from swarmpy.manager.orchestrator.outlook import needs_space
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
-from swarmpy.model.absence import TaskFate
-from swarmpy.model.retries import is_retried
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import Symptom, VerdictState
+from swarmpy.model.workload.absence import TaskFate
+from swarmpy.model.workload.retries import is_retried
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import Symptom, VerdictState
 from swarmpy.reasons import Reason
 
 

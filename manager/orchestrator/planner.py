@@ -16,11 +16,11 @@ from swarmpy.manager.orchestrator.progress import ServiceProgressTracker
 from swarmpy.manager.orchestrator.runs import plan_job_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, is_free, plan_slot
-from swarmpy.model.desired_slots import DesiredSlot, DesiredSlotState
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.placement.desired_slots import DesiredSlot, DesiredSlotState
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 @dataclass(frozen=True, slots=True)

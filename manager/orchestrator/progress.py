@@ -20,13 +20,13 @@ from swarmpy.manager.orchestrator.slot import SlotPlan, is_free
 from swarmpy.manager.orchestrator.stages import plan_stage, plan_start
 from swarmpy.manager.orchestrator.successors import has_result
 from swarmpy.manager.orchestrator.updater import UpdatePlan, retry_slot, switch_slot
-from swarmpy.model.desired_slots import desired_node_ids
-from swarmpy.model.job import Run
-from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.placement.desired_slots import desired_node_ids
 from swarmpy.model.states import RunState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.rollout_status import RolloutStatus
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 SlotTasksLookup = Callable[[SlotId], Sequence[Task]]

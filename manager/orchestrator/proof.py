@@ -24,16 +24,16 @@ from typing import Final
 from swarmpy.manager.policy.baseline import has_moved_to_loopback, is_taking_over, loopback_problem
 from swarmpy.manager.policy.served_ports import required_ports, served_by_task
 from swarmpy.manager.policy.update_policy import active_policy, is_trying_new_version
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.restart import exited_on_its_own, is_excused_loss, ready_duration_s
-from swarmpy.model.rollout_progress import first_monitor_s, is_update_open
-from swarmpy.model.run_once import has_finished_a_batch
-from swarmpy.model.second_tries import EARLY_S
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import FailureAction, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import exited_on_its_own, is_excused_loss, ready_duration_s
+from swarmpy.model.workload.rollout_progress import first_monitor_s, is_update_open
+from swarmpy.model.workload.run_once import has_finished_a_batch
+from swarmpy.model.workload.second_tries import EARLY_S
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 DEFAULT_UPTIME_S: Final = 10.0

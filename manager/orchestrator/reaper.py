@@ -17,12 +17,12 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 _YIELD_EVERY: Final = 100
 _log = structlog.get_logger()

@@ -23,10 +23,10 @@ from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.restart import is_excused_loss
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import is_excused_loss
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

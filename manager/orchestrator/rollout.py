@@ -11,7 +11,7 @@ from collections.abc import Set
 from typing import Final
 
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.workload.slot_id import SlotId
 
 _SETTLED: Final = frozenset({SlotUpdatePhase.DONE, SlotUpdatePhase.FAILED})
 

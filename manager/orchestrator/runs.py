@@ -20,11 +20,11 @@ from swarmpy.manager.orchestrator.outlook import read_slot
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan, plan_slot
 from swarmpy.manager.orchestrator.successors import has_result
-from swarmpy.model.job import Run
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.restart import exited_on_its_own
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 class JobSlotStage(enum.Enum):

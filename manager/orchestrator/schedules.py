@@ -14,7 +14,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.service import Service
+from swarmpy.model.workload.service import Service
 
 _log = structlog.get_logger()
 

@@ -22,18 +22,18 @@ from swarmpy.manager.policy.update_policy import trusted_at
 from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import TaskFate
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.hook import is_hook_job
-from swarmpy.model.restart import RestartDecision, plan_restart
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.run_once import restart_policy, runs_once
-from swarmpy.model.second_tries import gets_second_tries
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import TaskFate
+from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.model.workload.restart import RestartDecision, plan_restart
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.run_once import restart_policy, runs_once
+from swarmpy.model.workload.second_tries import gets_second_tries
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often to check on a task whose replacement depends on other tasks: it fails a check, or is presumed cut off."""

@@ -28,10 +28,10 @@ import msgspec
 from swarmpy.manager.orchestrator.actions import Action, SlotActions, StartPreparedTask, StartTask, StopTask
 from swarmpy.manager.orchestrator.departures import Urgency
 from swarmpy.manager.orchestrator.outlook import Awaited, SlotOutlook, TaskOutlook
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import exited_on_its_own
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 @dataclass(slots=True)

@@ -38,14 +38,20 @@ from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.updater import UpdatePlan, plan_update
 from swarmpy.manager.policy.update_policy import PAUSED, is_rollback
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.hook import HookState
-from swarmpy.model.rollout_progress import STANDBY_S, describe_rollout, is_retired, is_update_open, requested_action
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage, RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.analysis import AnalysisVerdict
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.rollout_progress import (
+    STANDBY_S,
+    describe_rollout,
+    is_retired,
+    is_update_open,
+    requested_action,
+)
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage, RolloutStatus
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 MAX_UNPROMOTED_VERSIONS: Final = 10

@@ -9,8 +9,9 @@ import msgspec
 
 from swarmpy.manager.orchestrator.actions import StartTask
 from swarmpy.manager.orchestrator.service_context import ServiceContext
-from swarmpy.model.hook import is_hook_job
-from swarmpy.model.restart import (
+from swarmpy.model.states import HealthAction, RestartCondition, TaskState
+from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.model.workload.restart import (
     BACKOFF_RESET_S,
     RestartDecision,
     exited_on_its_own,
@@ -18,10 +19,9 @@ from swarmpy.model.restart import (
     restart_delay_end,
     time_since_start_allowed_s,
 )
-from swarmpy.model.retries import is_retried
-from swarmpy.model.second_tries import has_failed_smoke_test
-from swarmpy.model.states import HealthAction, RestartCondition, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.retries import is_retried
+from swarmpy.model.workload.second_tries import has_failed_smoke_test
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

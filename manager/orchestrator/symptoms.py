@@ -14,10 +14,10 @@ from typing import Final
 
 from swarmpy.manager.policy.baseline import has_moved_to_loopback
 from swarmpy.manager.policy.update_policy import progress_deadline_s
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import Symptom
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import Symptom
 from swarmpy.reasons import Reason
 
 STEADY_PROBE_S: Final = 30.0

@@ -50,11 +50,11 @@ from swarmpy.manager.policy.update_policy import (
     is_rollback,
     progress_deadline_s,
 )
-from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import FailureAction, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_status import RolloutStatus
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

@@ -11,13 +11,13 @@ from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_
 from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.desired_slots import explain_placement_mismatch
-from swarmpy.model.rollout_progress import is_canary, is_update_open, requested_action
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import Placement, TaskSpec
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
+from swarmpy.model.spec.service_spec import Placement, TaskSpec
 from swarmpy.model.states import Runtime, UpdateOrder, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import is_canary, is_update_open, requested_action
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 
 
 class VersionFacts:

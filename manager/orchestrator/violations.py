@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 
-from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down, shutdown_reason
-from swarmpy.model.node import Node
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import NO_RESOURCES, Placement, Resources, TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch, is_shutting_down, shutdown_reason
+from swarmpy.model.spec.service_spec import NO_RESOURCES, Placement, Resources, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 def find_violations(

@@ -8,12 +8,12 @@ from collections import defaultdict
 from typing import Final
 
 from swarmpy.manager.store.commit import RowChange
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import Availability, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 WHOLE_SERVICE: Final = SlotId()
 """Sentinel for timers that belong to the service's update rather than to one slot."""

@@ -13,9 +13,9 @@ from swarmpy.errors import SwarmError, invalid
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.ping.results import can_measure, failed_node, judge, tested_address, untested_node
 from swarmpy.manager.policy.pair_advice import NodePair
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import Node
-from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement, PingResult, PingStatus
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.ping import MAX_PING_NODES, PathMeasurement, PingResult, PingStatus
 
 NODES_AT_ONCE: Final = 32
 """How many nodes may measure their network paths at once, summed over all pings. Each such node needs a tunnel."""

@@ -10,9 +10,9 @@ from swarmpy.manager.policy.pair_advice import (
     explain_loss,
     explain_unreachable,
 )
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import Node
-from swarmpy.model.ping import LOSSY_FROM, PathMeasurement, PingResult, PingStatus
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.ping import LOSSY_FROM, PathMeasurement, PingResult, PingStatus
 
 
 def tested_address(node: Node, *, on_mesh: bool) -> str:

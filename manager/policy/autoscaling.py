@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.autoscaling import ScalingDecision
-from swarmpy.model.service import Service
+from swarmpy.model.spec.autoscaling import ScalingDecision
+from swarmpy.model.workload.service import Service
 
 
 def carry_over_replicas(before: Service, after: Service) -> Service:

@@ -4,7 +4,7 @@ The write of a new version records a `Baseline` from the tasks that are about to
 time that it is needed, as after a stop-first update with a short task history.
 
     before                        the new version is bad if it                   judged by
-    a task ran steadily           exits early, even with code 0                  `swarmpy.model.run_once`
+    a task ran steadily           exits early, even with code 0                  `swarmpy.model.workload.run_once`
     it listened beyond loopback   listens only on loopback                       `loopback_problem`
     it served a port              does not, and the port is routed or published  `served_ports.py`
 
@@ -21,14 +21,14 @@ from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.restart import BACKOFF_RESET_S
-from swarmpy.model.run_once import is_unfinished_exit
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Runtime
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import Baseline, VerdictState
+from swarmpy.model.workload.restart import BACKOFF_RESET_S
+from swarmpy.model.workload.run_once import is_unfinished_exit
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import Baseline, VerdictState
 
 REGRESSION_HINT: Final = "if that is intended, add --allow-regressions"
 _NO_MONITORING_S: Final = 0.001

@@ -7,9 +7,9 @@ from typing import Final
 
 from swarmpy.manager.policy.probation import route_request
 from swarmpy.manager.policy.update_policy import is_trying_new_version
-from swarmpy.model.check_context import CheckContext
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.workload.check_context import CheckContext
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 _MAX_ORIGINS: Final = 4
 _WORD: Final = re.compile(r"(?:-\w)?([\w-]+)")  # without a short option in front, as in `mysqladmin -hdb`

@@ -6,10 +6,18 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from swarmpy.model.image_volumes import for_one_replica
-from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, Healthcheck, Mount, Placement, RestartPolicy, ServiceMode, ServiceSpec
+from swarmpy.model.spec.service_spec import (
+    EndpointSpec,
+    Healthcheck,
+    Mount,
+    Placement,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+)
 from swarmpy.model.states import EndpointMode, ModeKind, RestartCondition, Runtime
+from swarmpy.model.storage.image_volumes import for_one_replica
+from swarmpy.model.workload.service import Service
 from swarmpy.template.scan import substitute
 
 

@@ -14,9 +14,9 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploy_run import DeployEventKind, DeployPhase
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.service import Service
+from swarmpy.model.deploys.deploy_run import DeployEventKind, DeployPhase
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.workload.service import Service
 
 _STARTS: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEventKind.RETRIED)
 

@@ -6,7 +6,7 @@ from itertools import chain
 
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 
 
 def has_deployer(view: StoreView, stack: str) -> bool:

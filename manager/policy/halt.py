@@ -1,6 +1,6 @@
 """Whether the swarm is halted because a node has seen newer state than the managers have, and its acceptance. Pure.
 
-`swarmpy/model/state_history.py` explains how that is noticed.
+`swarmpy/model/cluster/state_history.py` explains how that is noticed.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NEWER_STATES, SERVICES, STATE_HISTORY
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
-from swarmpy.model.backup_target import BackupTarget, Ownership
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.state_history import HISTORY_ID, NewerState, StateMark
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.state_history import HISTORY_ID, NewerState, StateMark
+from swarmpy.model.storage.backup_target import BackupTarget, Ownership
 from swarmpy.reasons import Reason
 
 _WRITABLE_WHILE_HALTED: Final = (

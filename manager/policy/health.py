@@ -1,6 +1,6 @@
 """The facts that a node needs to decide what a task's failed health check leads to. Pure.
 
-`swarmpy/model/health_policy.py` has the decision.
+`swarmpy/model/workload/health_policy.py` has the decision.
 """
 
 from __future__ import annotations
@@ -14,16 +14,16 @@ from swarmpy.manager.policy.update_policy import is_trying_new_version, progress
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.engines import server_engine
-from swarmpy.model.health_policy import HealthPolicy
-from swarmpy.model.members import has_members
-from swarmpy.model.mounts import is_single_replica, writable_mounts
-from swarmpy.model.service import Service
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime
-from swarmpy.model.task import Task
-from swarmpy.model.update_defaults import occupies_node_ports
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.storage.engines import server_engine
+from swarmpy.model.storage.mounts import is_single_replica, writable_mounts
+from swarmpy.model.workload.health_policy import HealthPolicy
+from swarmpy.model.workload.members import has_members
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.update_defaults import occupies_node_ports
+from swarmpy.model.workload.verdict import VerdictState
 
 _CLEAN_EXIT_CODES: Final = (0, 128 + signal.SIGTERM)  # a Java server exits with the second after a clean shutdown
 

@@ -15,15 +15,21 @@ from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVIC
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.allowlist.changes import with_fields
-from swarmpy.model.history import MAX_HISTORY_BYTES, MAX_KEPT_SPEC_BYTES, MAX_VERSIONS, HistoryEntry, VersionOutcome
-from swarmpy.model.hook import HookState
-from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.rollout_progress import describe_rollout, is_rolling_out, is_update_open
-from swarmpy.model.service import Service, SourceRevision, VersionOrigin, version_id
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.history import (
+    MAX_HISTORY_BYTES,
+    MAX_KEPT_SPEC_BYTES,
+    MAX_VERSIONS,
+    HistoryEntry,
+    VersionOutcome,
+)
+from swarmpy.model.deploys.live_settings import apply_live_change
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import RunState
-from swarmpy.model.swarm_image import is_swarm_image
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.rollout_progress import describe_rollout, is_rolling_out, is_update_open
+from swarmpy.model.workload.service import Service, SourceRevision, VersionOrigin, version_id
+from swarmpy.model.workload.verdict import VerdictState
 
 _MAX_MESSAGE_LENGTH: Final = 500
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.required_capabilities import network_capability
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import cluster_network_ids
+from swarmpy.model.placement.required_capabilities import network_capability
+from swarmpy.model.spec.service_spec import cluster_network_ids
+from swarmpy.model.workload.service import Service, ServiceVersion
 
 
 def awaits_allocation(service: Service, version: ServiceVersion) -> bool:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, active_policy
-from swarmpy.model.mounts import is_single_replica, writable_mounts
-from swarmpy.model.service import Service, ServiceVersion
 from swarmpy.model.states import UpdateOrder
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import is_single_replica, writable_mounts
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 
 
 def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:

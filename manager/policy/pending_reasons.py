@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import Backend, PublishMode, TargetPort
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.template import target_ports, task_template
+from swarmpy.model.networking.endpoints import Backend, PublishMode, TargetPort
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.template import target_ports, task_template
 
 PortAliases: TypeAlias = Mapping[TargetPort, TargetPort]
 """Maps a target port that load balancers use to the port on which a task of another version listens instead."""

@@ -20,7 +20,7 @@ from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     WILDCARD_ADDRESS,
     PortHistory,
     PublishMode,
@@ -29,13 +29,13 @@ from swarmpy.model.endpoints import (
     TargetPort,
     Transport,
 )
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.service import Service
-from swarmpy.model.smoke_test import is_server_error, is_working
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.task import Task
-from swarmpy.model.urls import NON_HTTP_PORTS, is_web_port
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.reports.urls import NON_HTTP_PORTS, is_web_port
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.smoke_test import is_server_error, is_working
+from swarmpy.model.workload.task import Task
 
 MAX_PROBATION_S: Final = 5.0
 _MAX_TASKS: Final = 500

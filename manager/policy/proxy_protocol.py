@@ -15,9 +15,9 @@ from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, TASKS, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.node import Node, client_addresses
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node, client_addresses
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.task import Task
 
 _CONTAINERS: Final[tuple[Table[Any], ...]] = (TASKS, ATTACHMENTS)
 

@@ -15,10 +15,10 @@ from swarmpy.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.model.masking import HIDDEN, ValueMasker, is_plain_path
-from swarmpy.model.payloads import archives, split_payload_id
+from swarmpy.model.spec.payloads import archives, split_payload_id
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import LocalRestarts, Task, TaskStatus
+from swarmpy.model.workload.masking import HIDDEN, ValueMasker, is_plain_path
+from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.security import sealing
 

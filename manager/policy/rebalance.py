@@ -11,8 +11,8 @@ import msgspec
 from swarmpy.manager.policy.update_policy import next_updated_at
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.service import Move, Service, UpdateStatus
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import Move, Service, UpdateStatus
 
 _IN_PROGRESS: Final = (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED)
 

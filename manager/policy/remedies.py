@@ -10,13 +10,13 @@ from typing import Final
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.backup import BackupStatus, BackupWork
-from swarmpy.model.backup_target import BackupTarget
-from swarmpy.model.issues import Remedy
-from swarmpy.model.node import Node
-from swarmpy.model.rollout_status import RolloutAction
+from swarmpy.model.alerts.issues import Remedy
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import enum_name
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.backup_target import BackupTarget
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.rollout_status import RolloutAction
 
 CANCEL_REBOOTS: Final = Remedy(("node", "reboot", "--cancel"), "cancel all reboots that have not happened yet")
 CANCEL_CONVERSION: Final = Remedy(("operation", "cancel", "conversion"), "switch no more nodes to the mesh")

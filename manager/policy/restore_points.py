@@ -6,11 +6,11 @@ from collections.abc import Collection, Iterable, Iterator
 
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.restore_point import RestorePoint
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.storage.restore_point import RestorePoint
+from swarmpy.model.storage.volume_transfer import TransferStep
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 
 
 def stack_deploys(view: StoreView, stack: str) -> list[StackDeploy]:

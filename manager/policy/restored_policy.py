@@ -8,13 +8,13 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.payloads import file_references, split_payload_id
-from swarmpy.model.restrictions import describe_undo, keep_restrictions
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
+from swarmpy.model.deploys.restrictions import describe_undo, keep_restrictions
+from swarmpy.model.spec.payloads import file_references, split_payload_id
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate.rollout import check_rollout_policy
+from swarmpy.model.workload.route_claims import claims_of_others, without_conflicting_routes
+from swarmpy.model.workload.service import Service
 
 
 def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSpec) -> tuple[ServiceSpec, list[str]]:

@@ -6,11 +6,11 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.endpoints import Backend
-from swarmpy.model.rollout_progress import is_canary, is_retired, is_withheld, rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.networking.endpoints import Backend
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired, is_withheld, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 HANGING_AFTER_S: Final = 20.0
 """If the rollout sets no latency limit, a request counts as hanging once it is unanswered for this long. This is

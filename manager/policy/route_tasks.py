@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.node import is_reachable
-from swarmpy.model.rollout_progress import is_withheld
-from swarmpy.model.route_status import RouteStatus
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import is_reachable
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.networking.route_status import RouteStatus
 from swarmpy.model.states import ModeKind
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator[RouteStatus]:

@@ -8,11 +8,11 @@ from typing import Final
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model import constraints
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.route import EdgeSpec, RouteSpec
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.workload.service import Service
 
 ROUTE_TABLES: Final = (CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS, SERVICES)
 """The tables to watch for `affects_routes`."""

@@ -8,9 +8,9 @@ from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:

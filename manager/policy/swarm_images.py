@@ -9,11 +9,11 @@ from typing import NamedTuple
 from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, SWARM_IMAGES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.helper_services import helped_name
-from swarmpy.model.node import Node
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.swarm_image import SwarmImage, is_swarm_image
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.spec.swarm_image import SwarmImage, is_swarm_image
+from swarmpy.model.workload.helper_services import helped_name
+from swarmpy.model.workload.task import Task
 
 
 class ImageUse(NamedTuple):

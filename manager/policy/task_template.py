@@ -8,10 +8,10 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.image_volumes import without_image_volumes
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.template import target_ports, task_template
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.image_volumes import without_image_volumes
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.template import target_ports, task_template
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
 

@@ -7,12 +7,12 @@ from collections.abc import Iterator
 from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.run_once import restart_policy
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.run_once import restart_policy
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 
 
 def rerun_reason(view: StoreView, service: Service, before: ServiceSpec) -> str:

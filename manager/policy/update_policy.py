@@ -7,15 +7,15 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.live_settings import apply_live_change
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.rollout_progress import is_update_open
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ServiceSpec, UpdateConfig
+from swarmpy.model.deploys.live_settings import apply_live_change
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.template import target_ports
+from swarmpy.model.workload.rollout_progress import is_update_open
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import target_ports
 from swarmpy.units import format_duration
 
 PAUSED: Final = frozenset(state for state in UpdateState if state.is_paused)

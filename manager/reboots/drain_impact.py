@@ -14,14 +14,14 @@ from swarmpy.manager.volumes.companions import has_capacity, party
 from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.volumes.groups import placement_affinity
 from swarmpy.manager.volumes.users import only_copies
-from swarmpy.model.colocation import available_nodes
-from swarmpy.model.image_volumes import with_image_volumes
-from swarmpy.model.members import has_members
-from swarmpy.model.mounts import local_mounts, writable_mounts
-from swarmpy.model.node import DrainImpact, Node
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import DrainImpact, Node
+from swarmpy.model.placement.colocation import available_nodes
 from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
-from swarmpy.model.task import Task
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import local_mounts, writable_mounts
+from swarmpy.model.workload.members import has_members
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainImpact:

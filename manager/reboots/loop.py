@@ -19,8 +19,8 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.model.node import Node
-from swarmpy.model.reboot import NodeReboot
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.reboot import NodeReboot
 
 POLL_INTERVAL_S: Final = 0.5
 _log: Final = structlog.get_logger()

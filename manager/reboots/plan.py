@@ -34,18 +34,18 @@ from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
 from swarmpy.manager.volumes.location import services_with_data
-from swarmpy.model.desired_slots import reports_shutdown
-from swarmpy.model.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
-from swarmpy.model.members import has_members, member_names
-from swarmpy.model.node import Capability, Node, is_reachable, turn_key
-from swarmpy.model.operation import OperationKind
-from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.required_capabilities import program_uses
-from swarmpy.model.rollout_progress import is_canary, is_retired, rollout_stage
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
+from swarmpy.model.cluster.node import Capability, Node, is_reachable, turn_key
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.placement.desired_slots import reports_shutdown
+from swarmpy.model.placement.required_capabilities import program_uses
+from swarmpy.model.reports.operation import OperationKind
+from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.states import Availability, RestartCondition, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.task_counts import count_tasks
+from swarmpy.model.workload.members import has_members, member_names
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired, rollout_stage
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 ORDER_TIMEOUT_S: Final = 180.0
 """How long one leader waits for a node to obey the order to reboot, before it marks the reboot as failed."""

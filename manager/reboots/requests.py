@@ -16,8 +16,8 @@ from swarmpy.manager.reboots.drain_impact import describe_interruption
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.data_moves import bounded
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
 
 
 def check(view: StoreView, nodes: Sequence[Node], *, force: bool) -> None:

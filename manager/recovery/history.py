@@ -1,4 +1,4 @@
-"""The leader's loop that records its epoch, and that begins and ends a halt. See `swarmpy/model/state_history.py`."""
+"""The leader's loop that records its epoch, and that begins and ends a halt. See `swarmpy/model/cluster/state_history.py`."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.newer_copies import outdated_claims
 from swarmpy.manager.volumes.users import claim_users
-from swarmpy.model.state_history import HISTORY_ID, Epoch, StateHistory
+from swarmpy.model.cluster.state_history import HISTORY_ID, Epoch, StateHistory
 from swarmpy.model.states import TaskState
 
 KEY_BYTES: Final = 32

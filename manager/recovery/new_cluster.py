@@ -28,10 +28,10 @@ from swarmpy.manager.store.view import AppliedStateView, StoreView
 from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.manager.volumes import transitions
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.storage.volume_transfer import TransferStep
 
 
 @dataclass(frozen=True)

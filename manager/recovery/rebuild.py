@@ -25,7 +25,7 @@ from swarmpy.manager.raft.log.snapshot_file import SnapshotWriter
 from swarmpy.manager.raft.log.storage import LOG_DIR, SNAPSHOT_DIR
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES, WriteAheadLog
 from swarmpy.manager.raft.types import LogMetadata, SnapshotMark
-from swarmpy.model.recovery import REPORT_FILE, RecoveryReport
+from swarmpy.model.cluster.recovery import REPORT_FILE, RecoveryReport
 
 NEW_DIRECTORY: Final = "raft.new"
 OLD_DIRECTORY_PREFIX: Final = "raft.old-"

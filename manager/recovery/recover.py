@@ -26,7 +26,7 @@ from swarmpy.manager.recovery.new_cluster import RecoveringManagerInfo, force_ne
 from swarmpy.manager.recovery.source import RecoverySource, read_file, read_log
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.recovery import ORDER_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
+from swarmpy.model.cluster.recovery import ORDER_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.security.identity import Identity
 
 log = structlog.get_logger()

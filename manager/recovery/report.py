@@ -10,7 +10,7 @@ from typing import Any, Final
 from swarmpy.manager.recovery.source import RecoverySource
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import BACKUP_TARGETS, CONFIGS, NETWORKS, NODES, SERVICES, TASKS, Table
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.snapshot.format import SnapshotHeader
 
 COUNTED_TABLES: Final[tuple[Table[Any], ...]] = (NODES, SERVICES, CONFIGS, NETWORKS, TASKS)

@@ -26,10 +26,10 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import VolumeGroup
-from swarmpy.model.desired_slots import reports_shutdown
-from swarmpy.model.hook import is_hook_job
-from swarmpy.model.shared_volumes import START_NODES_LABEL, can_run_on, covers, listed_in, total_reservations
-from swarmpy.model.task import Task
+from swarmpy.model.placement.desired_slots import reports_shutdown
+from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, can_run_on, covers, listed_in, total_reservations
+from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

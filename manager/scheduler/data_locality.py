@@ -18,12 +18,18 @@ from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.mounts import is_single_replica
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.shared_volumes import GROUP_LABEL, MAX_START_NODES, START_NODES_LABEL, listed_in, shareable_mounts
+from swarmpy.model.placement.shared_volumes import (
+    GROUP_LABEL,
+    MAX_START_NODES,
+    START_NODES_LABEL,
+    listed_in,
+    shareable_mounts,
+)
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import DataState, VolumeClaim
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 _REPAIRABLE: Final = frozenset({Reason.PROGRAM_FAULT, Reason.NODE_OUTDATED})

@@ -18,8 +18,8 @@ from swarmpy.manager.scheduler.filters import (
 )
 from swarmpy.manager.scheduler.nodes import NodeInfo
 from swarmpy.manager.scheduler.placement import place_tasks
-from swarmpy.model.constraints import get_node_value
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.cluster.constraints import get_node_value
+from swarmpy.model.workload.verdict import NodeVerdict
 
 _HYPOTHETICAL_TASK_ID: Final = "next"
 

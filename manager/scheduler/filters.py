@@ -11,10 +11,14 @@ from typing import Final
 from swarmpy.manager.policy import pending_reasons
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
-from swarmpy.model.constraints import SERVICE, Constraint, matches, parse, spread_key
-from swarmpy.model.required_capabilities import blocking_faults, explain_missing_capabilities, needed_capabilities
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import NO_RESOURCES
+from swarmpy.model.cluster.constraints import SERVICE, Constraint, matches, parse, spread_key
+from swarmpy.model.placement.required_capabilities import (
+    blocking_faults,
+    explain_missing_capabilities,
+    needed_capabilities,
+)
+from swarmpy.model.spec.service_spec import NO_RESOURCES
+from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.reasons import Reason
 
 _NOT_READY: Final = PendingReason("not ready", (Reason.NODE_NOT_READY,))
@@ -54,7 +58,7 @@ class NodeRequirements:
 
         Args:
             networks: the node capability each network requires
-                (`swarmpy.model.required_capabilities.network_capability`), by id.
+                (`swarmpy.model.placement.required_capabilities.network_capability`), by id.
         """
         placement = version.task.placement
         constraints = tuple(parse(text) for text in placement.constraints)

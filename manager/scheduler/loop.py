@@ -59,16 +59,21 @@ from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.hostnames import choose_hostname
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.node import Node
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.run_once import runs_once
-from swarmpy.model.second_tries import find_failing_nodes, gets_second_tries, has_failed_smoke_test, was_stopped_unready
-from swarmpy.model.service import Service, ServiceVersion, version_id
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import TaskState, UpdateOrder
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.workload.restart import exited_on_its_own
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.run_once import runs_once
+from swarmpy.model.workload.second_tries import (
+    find_failing_nodes,
+    gets_second_tries,
+    has_failed_smoke_test,
+    was_stopped_unready,
+)
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import NodeVerdict
 from swarmpy.reasons import Reason
 
 MAX_CONCURRENT_WRITES: Final = 8

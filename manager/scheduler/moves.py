@@ -15,10 +15,8 @@ from swarmpy.manager.scheduler.placement import rank_node, spread_values
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import volume_group
-from swarmpy.model.mounts import local_mounts
-from swarmpy.model.node import Node
-from swarmpy.model.service import Move, Service
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import (
     ModeKind,
     MountType,
@@ -27,7 +25,9 @@ from swarmpy.model.states import (
     VolumeAffinity,
     enum_name,
 )
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.workload.service import Move, Service
+from swarmpy.model.workload.task import Task
 
 MAX_MOVES: Final = 1000
 """Maximum moves per plan; the rest are left to the next plan."""

@@ -8,12 +8,12 @@ from functools import lru_cache
 from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.manager.policy.task_template import template_key
-from swarmpy.model.endpoints import PublishMode, Transport, addresses_conflict
-from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import NO_RESOURCES, Resources
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import PublishMode, Transport, addresses_conflict
+from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 
 FAILURE_WINDOW_S: Final = 300.0
 FAILURE_THRESHOLD: Final = 5

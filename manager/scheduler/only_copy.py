@@ -15,9 +15,9 @@ from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import NodeSet
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.absence import may_run_tasks
-from swarmpy.model.node import Node
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.workload.absence import may_run_tasks
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

@@ -12,8 +12,8 @@ from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason, remaining_capacity
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskAllocation
 from swarmpy.manager.scheduler.spread import RankedNode, build_spread_tree
-from swarmpy.model.constraints import get_node_value
-from swarmpy.model.spec import NO_RESOURCES
+from swarmpy.model.cluster.constraints import get_node_value
+from swarmpy.model.spec.service_spec import NO_RESOURCES
 from swarmpy.model.states import PlacementStrategy
 from swarmpy.reasons import Reason
 

@@ -16,11 +16,11 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_spec
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.node import Node
-from swarmpy.model.required_capabilities import blocking_faults
-from swarmpy.model.service import Service
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.required_capabilities import blocking_faults
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import ModeKind
+from swarmpy.model.workload.service import Service
 
 _log: Final = structlog.get_logger()
 

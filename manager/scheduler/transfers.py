@@ -13,8 +13,8 @@ from swarmpy.manager.scheduler.placement import PlacementResult, place_tasks
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.users import held_by, holding_transfers
-from swarmpy.model.task import Task
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

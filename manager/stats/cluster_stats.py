@@ -18,12 +18,12 @@ from swarmpy.manager.stats.overload import LOOKBACK_S, is_failing
 from swarmpy.manager.stats.samples import NodeStatsSample, NodeStatsTable, ServiceUsageAggregator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.stats import NodeStats, ServiceStats, StatsPoint, TaskStats
-from swarmpy.model.stats_report import MAX_REPORT_BYTES, MIN_PERIOD_S, StatsReport, round_period_s
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats import NodeStats, ServiceStats, StatsPoint, TaskStats
+from swarmpy.model.reports.stats_report import MAX_REPORT_BYTES, MIN_PERIOD_S, StatsReport, round_period_s
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service
 
 log = structlog.get_logger()
 

@@ -11,7 +11,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.stats import HISTORY_S, StatsPoint, Usage
+from swarmpy.model.reports.stats import HISTORY_S, StatsPoint, Usage
 
 _FIELDS: Final = Usage.__struct_fields__
 _WIDTH: Final = len(_FIELDS) + 1  # the last column is `partial`

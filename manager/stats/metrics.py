@@ -19,7 +19,7 @@ from swarmpy.api.v1 import stats_pb2, stats_pb2_grpc
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.stats.cluster_stats import ClusterStats
-from swarmpy.model.stats import NodeStats, ServiceStats
+from swarmpy.model.reports.stats import NodeStats, ServiceStats
 
 log = structlog.get_logger()
 

@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from statistics import fmean
 from typing import Final
 
-from swarmpy.model.stats import StatsPoint, Usage
+from swarmpy.model.reports.stats import StatsPoint, Usage
 
 LOOKBACK_S: Final = 900.0
 """How much usage history is needed to decide whether a service is failing."""

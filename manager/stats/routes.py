@@ -8,9 +8,9 @@ from typing import TypeAlias
 
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.service import Service
-from swarmpy.model.stats import STATUS_CLASSES, RouteStats
-from swarmpy.model.stats_report import RouteSample
+from swarmpy.model.reports.stats import STATUS_CLASSES, RouteStats
+from swarmpy.model.reports.stats_report import RouteSample
+from swarmpy.model.workload.service import Service
 
 _Key: TypeAlias = tuple[str, str]
 """A service's id and a route's address."""

@@ -11,13 +11,13 @@ import msgspec
 from swarmpy.manager.stats.routes import RouteRates, RouteTotals
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode
+from swarmpy.model.reports.stats import NodeStats, ServiceStats, TaskStats, TrafficTotals, Usage
+from swarmpy.model.reports.stats_report import ResourceSample, StatsReport, Traffic
 from swarmpy.model.states import TaskState
-from swarmpy.model.stats import NodeStats, ServiceStats, TaskStats, TrafficTotals, Usage
-from swarmpy.model.stats_report import ResourceSample, StatsReport, Traffic
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_MISSED_REPORTS: Final = 3
 _OVERDUE_PERIODS: Final = 1.5

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 
 def awaits_protections(view: StoreView, spec: ServiceSpec | None = None) -> bool:

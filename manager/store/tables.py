@@ -12,34 +12,34 @@ from dataclasses import dataclass
 from operator import attrgetter
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from swarmpy.model.access import Role, Token, TokenUse, User
-from swarmpy.model.adoption import Adoption, AdoptionAttempt
-from swarmpy.model.alerts import Alert, AlertMute, AlertReceiver
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.audit import AuditLogHead, AuditRecord
-from swarmpy.model.backup import BackupStatus
-from swarmpy.model.backup_target import BackupTarget
-from swarmpy.model.certificate import Certificate, DnsZone, IssuerKey
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config
-from swarmpy.model.deploy_run import StagedService
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.history import DeployRecord, HistoryEntry
-from swarmpy.model.join_token import LimitedJoinToken
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node, NodeSilences
-from swarmpy.model.payloads import Payload
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.shared_volumes import shareable_volumes
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.sso import Issuer
-from swarmpy.model.state_history import NewerState, StateHistory
-from swarmpy.model.swarm_image import SwarmImage
-from swarmpy.model.task import Task
-from swarmpy.model.upgrade import Upgrade
-from swarmpy.model.volume_claim import VolumeClaim, slot_key
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.access.audit import AuditLogHead, AuditRecord
+from swarmpy.model.access.join_token import LimitedJoinToken
+from swarmpy.model.access.sso import Issuer
+from swarmpy.model.access.users import Role, Token, TokenUse, User
+from swarmpy.model.alerts.receivers import Alert, AlertMute, AlertReceiver
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeSilences
+from swarmpy.model.cluster.state_history import NewerState, StateHistory
+from swarmpy.model.cluster.upgrade import Upgrade
+from swarmpy.model.deploys.adoption import Adoption, AdoptionAttempt
+from swarmpy.model.deploys.deploy_run import StagedService
+from swarmpy.model.deploys.history import DeployRecord, HistoryEntry
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.networking.certificate import Certificate, DnsZone, IssuerKey
+from swarmpy.model.networking.network import Network
+from swarmpy.model.placement.shared_volumes import shareable_volumes
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.payloads import Payload
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.spec.swarm_image import SwarmImage
+from swarmpy.model.storage.backup import BackupStatus
+from swarmpy.model.storage.backup_target import BackupTarget
+from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 
 
 class Row(Protocol):

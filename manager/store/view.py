@@ -9,7 +9,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import CLUSTERS, T, Table
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 
 
 class StoreView(Protocol):

@@ -13,11 +13,11 @@ from swarmpy.manager.transfers import requests
 from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.volumes.companions import is_met, needed_services, party
 from swarmpy.manager.volumes.users import VolumeUser
-from swarmpy.model.constraints import parse
-from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.verdict import NodeVerdict
-from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.cluster.constraints import parse
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.verdict import NodeVerdict
 
 
 class Destinations:

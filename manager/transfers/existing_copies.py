@@ -8,8 +8,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers.requests import node_name
 from swarmpy.manager.volumes.transitions import hand_over, replace_directory
 from swarmpy.manager.volumes.users import active_transfer, current_claims, data_nodes, is_away, volume_users
-from swarmpy.model.node import Node
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.storage.volume_copy import VolumeCopy
 
 
 def use_copy(tx: Transaction, volume: str, node: Node, copy: VolumeCopy) -> list[str]:

@@ -23,10 +23,10 @@ from swarmpy.manager.transfers.claims import affected_users, left_copies
 from swarmpy.manager.transfers.requests import missing_sources
 from swarmpy.manager.transfers.sources import NodeCalls, Source
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.task import sanitize_text
-from swarmpy.model.volume_copy import VolumeCopy
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.retry import retry
 from swarmpy.units import format_duration
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 from swarmpy.client.rsync_pass import RawCall, RsyncPass
 from swarmpy.manager.node_calls.client import open_node_client
-from swarmpy.model.copy_check import CopyCheck
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.copy_check import CopyCheck
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.rpc.policy import PACKAGE
 
 

@@ -34,12 +34,12 @@ from swarmpy.manager.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.affinity import has_affinity
 from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
-from swarmpy.model.host_programs import describe_faults
-from swarmpy.model.required_capabilities import blocking_faults
+from swarmpy.model.cluster.host_programs import describe_faults
+from swarmpy.model.placement.required_capabilities import blocking_faults
 from swarmpy.model.states import Availability, TaskState
-from swarmpy.model.task import sanitize_text
-from swarmpy.model.volume_copy import VolumeCopy
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.workload.task import sanitize_text
 
 MAX_SETTLE_S: Final = 10.0
 """A new task must stay ready for its service's monitor period to count as started. This caps that period."""

@@ -26,11 +26,11 @@ from swarmpy.manager.volumes.users import (
     data_nodes,
     mounted_volumes,
 )
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.shared_volumes import covers, shareable_mounts
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.placement.shared_volumes import covers, shareable_mounts
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, RestartCondition, enum_name
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10
 """How many claims and tasks one step may write. The rest of its transaction is for the transfer itself."""

@@ -9,9 +9,9 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import precondition
-from swarmpy.model.copy_check import CopyCheck
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.copy_check import CopyCheck
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion
 
 MAX_LIVE_PASSES: Final = 3
 SHORT_PASS_S: Final = 3.0

@@ -23,8 +23,8 @@ from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades import plan
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.cluster.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
 
 if TYPE_CHECKING:
     from swarmpy.client.upgrades import NodeReleases

@@ -33,8 +33,8 @@ import msgspec
 from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.membership.restarts import HandOver, may_restart, member_id_of
 from swarmpy.manager.raft.types import RaftStatus
-from swarmpy.model.node import Node
-from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.upgrade import NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
 
 MAX_STAGING: Final = 4
 """How many nodes the leader sends an archive to at once."""

@@ -13,8 +13,8 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.tables import NODES, UPGRADES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.upgrades.plan import with_new_nodes, with_nodes
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.upgrade import (
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.cluster.upgrade import (
     UPGRADE_ID,
     NodeUpgrade,
     Upgrade,

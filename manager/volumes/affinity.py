@@ -33,15 +33,21 @@ from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_source, newest_first
-from swarmpy.model.desired_slots import is_shutting_down
-from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.mounts import is_kept_by_default, is_per_slot, local_mounts, normalize_source, requires_its_node
-from swarmpy.model.node import Node
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import Mount
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import is_shutting_down
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState, VolumeAffinity
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.mounts import (
+    is_kept_by_default,
+    is_per_slot,
+    local_mounts,
+    normalize_source,
+    requires_its_node,
+)
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.hook import is_hook_job, owner_name
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 
 
 @dataclass(frozen=True, slots=True)

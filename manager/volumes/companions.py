@@ -23,14 +23,14 @@ from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
 from swarmpy.manager.volumes.location import Slot, claims_by
 from swarmpy.manager.volumes.users import VolumeUser, claimed_mount, current_claims, mounted_volumes
-from swarmpy.model.constraints import SERVICE, Constraint, parse
-from swarmpy.model.mounts import is_on_one_node
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.shared_volumes import can_run_on
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.cluster.constraints import SERVICE, Constraint, parse
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.shared_volumes import can_run_on
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import ModeKind, RestartCondition, VolumeAffinity
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import is_on_one_node
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 class Replica(NamedTuple):

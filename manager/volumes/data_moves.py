@@ -20,19 +20,26 @@ from swarmpy.manager.volumes.location import (
     services_with_data,
 )
 from swarmpy.manager.volumes.users import data_nodes
-from swarmpy.model import colocation, renames
-from swarmpy.model.desired_slots import explain_placement_mismatch
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.image_volumes import with_image_volumes
-from swarmpy.model.members import has_members, member_names, missing_members
-from swarmpy.model.mounts import is_kept_by_default, is_system_path, local_mounts, normalize_path, normalize_source
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
-from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.deploys import renames
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
+from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, source_label
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import (
+    is_kept_by_default,
+    is_system_path,
+    local_mounts,
+    normalize_path,
+    normalize_source,
+)
+from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.members import has_members, member_names, missing_members
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50

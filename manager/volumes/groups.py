@@ -39,18 +39,24 @@ from swarmpy.manager.volumes.location import (
     newest_first,
 )
 from swarmpy.manager.volumes.users import next_task
-from swarmpy.model.desired_slots import explain_placement_mismatch, is_shutting_down
-from swarmpy.model.hook import hook_job_name, is_hook_job, owner_name
-from swarmpy.model.mounts import is_system_path, normalize_source
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in, shareable_mounts, shareable_volumes, stays_spread
-from swarmpy.model.spec import STACK_LABEL, Mount, TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch, is_shutting_down
+from swarmpy.model.placement.shared_volumes import (
+    GROUP_LABEL,
+    listed_in,
+    shareable_mounts,
+    shareable_volumes,
+    stays_spread,
+)
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, TaskSpec
 from swarmpy.model.states import MountType, VolumeAffinity
-from swarmpy.model.task import Task
-from swarmpy.model.volume import OWNER_LABEL
-from swarmpy.model.volume_claim import VolumeClaim, slot_key, source_label
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.mounts import is_system_path, normalize_source
+from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key, source_label
+from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.model.workload.hook import hook_job_name, is_hook_job, owner_name
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 
 
 class VolumeGroup:

@@ -22,12 +22,12 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
 from swarmpy.manager.volumes.location import implied_claims
-from swarmpy.model.hook import owner_name
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import TaskState, UpdateOrder
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.hook import owner_name
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 def choose_hostname(view: StoreView, task: Task, node: Node) -> str:

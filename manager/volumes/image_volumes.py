@@ -1,4 +1,4 @@
-"""The leader's handling of the volumes that images declare; see `swarmpy/model/image_volumes.py`. Pure."""
+"""The leader's handling of the volumes that images declare; see `swarmpy/model/storage/image_volumes.py`. Pure."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
-from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.image_volumes import (
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.states import TaskState
+from swarmpy.model.storage.image_volumes import (
     MAX_IMAGE_VOLUMES,
     add_image_volumes,
     can_keep_volumes,
     engine_volumes,
 )
-from swarmpy.model.mounts import normalize_path
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.workload.hook import is_hook_job, owner_name
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 
 _MAX_PATH_LENGTH: Final = 1024
 

@@ -13,18 +13,18 @@ from typing import Final, Literal, TypeAlias
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.desired_slots import explain_placement_mismatch
-from swarmpy.model.hook import hook_job_name, owner_name
-from swarmpy.model.image_volumes import replica_source
-from swarmpy.model.mounts import is_per_task, local_mounts, normalize_source
-from swarmpy.model.node import Node
-from swarmpy.model.placeholders import expand, placeholder_values
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.shared_volumes import START_NODES_LABEL, listed_in
-from swarmpy.model.spec import Mount
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
+from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, listed_in
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id, slot_key
+from swarmpy.model.storage.image_volumes import replica_source
+from swarmpy.model.storage.mounts import is_per_task, local_mounts, normalize_source
+from swarmpy.model.storage.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id, slot_key
+from swarmpy.model.workload.hook import hook_job_name, owner_name
+from swarmpy.model.workload.placeholders import expand, placeholder_values
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.template import TemplateStepBudget
 
 _MAX_TEMPLATE_STEPS: Final = 1000

@@ -15,9 +15,9 @@ from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.location import claims_by, has_one_slot
 from swarmpy.manager.volumes.reports import is_found_outdated, left_behind_copy
 from swarmpy.manager.volumes.users import current_claims, next_task
-from swarmpy.model.state_history import NewerState
-from swarmpy.model.volume_claim import ANY_SLOT, VolumeClaim
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.cluster.state_history import NewerState
+from swarmpy.model.storage.volume_claim import ANY_SLOT, VolumeClaim
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 
 _SAME_USE_S: Final = 0.001
 """While a replica runs, its copy's `used_at` grows by far less than this."""

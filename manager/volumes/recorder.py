@@ -26,13 +26,13 @@ from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned, sibling_claims
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
 from swarmpy.manager.volumes.users import active_transfer
-from swarmpy.model.mounts import local_mounts
-from swarmpy.model.node import is_reachable
-from swarmpy.model.service import DataLeftBehind
+from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, claim_id
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.workload.service import DataLeftBehind
+from swarmpy.model.workload.task import Task
 
 MAX_ORPHANS_PER_NODE: Final = 1000
 """The maximum number of claims per node that belong to removed services or to deleted tasks' non-local paths.

@@ -25,9 +25,9 @@ from swarmpy.manager.store.tables import NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.location import is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.volume_claim import OtherCopy, VolumeClaim, claim_id, slot_key
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.storage.volume_claim import OtherCopy, VolumeClaim, claim_id, slot_key
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.rpc.convert import from_proto
 
 

@@ -18,13 +18,13 @@ from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
 from swarmpy.manager.volumes.reports import later_copy, left_behind_copy, with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
-from swarmpy.model.adoption import Adoption
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.adoption import Adoption
 from swarmpy.model.states import TaskState
-from swarmpy.model.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import Service
 
 
 def is_unrecorded(view: StoreView, claim: VolumeClaim) -> bool:

@@ -9,16 +9,16 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
-from swarmpy.model.hook import owner_name
-from swarmpy.model.image_volumes import is_image_volume
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import Mount
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, TaskState, VolumeAffinity
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import DataState, VolumeClaim
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.hook import owner_name
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 
 
 class VolumeUser(NamedTuple):

@@ -40,10 +40,10 @@ from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.access import Grant, Role, Token, User
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.access.users import Grant, Role, Token, User
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.snapshot.reader import SnapshotFile

@@ -27,11 +27,11 @@ from scripts.bench.load import HttpLoad
 from scripts.bench.report import format_cell, median, report
 from scripts.bench.update import PORT, web_spec
 from scripts.cluster import Cluster, until
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.service_spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec
 
 ROUTE_PORT: Final = 18000
 CLUSTER: Final = ClusterSpec(edge=EdgeSpec(http_port=ROUTE_PORT, https_port=ROUTE_PORT + 1))

@@ -38,9 +38,9 @@ from scripts.cluster import Node
 from swarmpy.client import BackupMode, BackupPolicy, BackupWork, Client
 from swarmpy.linux import proc
 from swarmpy.manager.backups.plan import TRIAL_INTERVAL_S
-from swarmpy.model.backup_target import TargetCredentials
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.backup_target import TargetCredentials
 from swarmpy.restic.process import build_command
 from swarmpy.restic.repository import WORK_DIRECTORY, open_repository
 from swarmpy.security.recovery_key import repository_access

@@ -17,7 +17,7 @@ import grpc.aio
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, types_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity

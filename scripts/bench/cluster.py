@@ -8,10 +8,10 @@ from types import TracebackType
 from typing import Final, Self
 
 from swarmpy.client import Changes, Client, ObjectKind, TaskFilter
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 TIMEOUT_S: Final = 120.0
 

@@ -31,7 +31,7 @@ from scripts.cluster.node import Node
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 MANAGERS: Final = 3
 UPDATES_TARGET, READS_TARGET, CALLS_TARGET = 30_000.0, 20_000.0, 2_000.0

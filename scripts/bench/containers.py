@@ -25,8 +25,8 @@ from scripts.bench.report import format_cell, median, print_table, report
 from scripts.cluster import Cluster, Node, until
 from swarmpy.client import Client
 from swarmpy.daemon.node_file import NAME
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.worker.containerd.instance import containerd_namespace
 from tests.support.images import busybox_entries, busybox_image, tar_bytes, write_layout_tar

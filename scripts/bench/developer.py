@@ -15,9 +15,9 @@ from typing import Final
 from scripts.bench.application import BASE, Application
 from scripts.cluster import STOP_TASKS, Cluster, Namespaces, NodeLocation, until
 from scripts.cluster.node import PROGRAM, RELEASE_VARIABLE
+from swarmpy.model.spec.swarm_image import repository
 from swarmpy.model.states import TaskState
-from swarmpy.model.swarm_image import repository
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.machine.namespace import open_in
 
 STACK: Final = "shop"

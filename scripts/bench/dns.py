@@ -23,7 +23,7 @@ from typing import Final
 
 from scripts.bench.processes import connect_dataplane, require, stop_on_exit
 from scripts.cluster.node import node_python
-from swarmpy.model.endpoints import ENCODER, Backend, EndpointsUpdate, HostPort, ServiceEndpoint
+from swarmpy.model.networking.endpoints import ENCODER, Backend, EndpointsUpdate, HostPort, ServiceEndpoint
 from swarmpy.worker.dataplane.protocol import Hello
 
 ADDRESS: Final = "127.0.0.1"

@@ -19,7 +19,7 @@ from typing import Final
 from scripts.bench.dockers import SEARCH_PATH, DockerApi, DockerSwarm, docker_unavailable_reason
 from scripts.bench.idle import memory_mb
 from scripts.bench.report import format_cell, median, print_table, report
-from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from tests.support.images import busybox_entries, tar_bytes
 from tests.support.single_node import single_node
 

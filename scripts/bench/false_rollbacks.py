@@ -16,9 +16,9 @@ from typing import Final
 
 from scripts.bench.report import Row, median, print_table, report
 from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.workload.analysis import AnalysisVerdict
 
 POLICY: Final = RolloutPolicy(max_error_ratio=0.02)
 REQUESTS_PER_S: Final = 100

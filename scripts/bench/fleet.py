@@ -40,9 +40,9 @@ from swarmpy.addresses import Address, bootstrap_address, parse_address
 from swarmpy.bootstrap.process import raise_open_files_limit
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.node import Capability, NodeDescription, Platform
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Capability, NodeDescription, Platform
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, Runtime
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.security.identity import Identity

@@ -17,7 +17,7 @@ import msgspec
 from scripts.bench.report import format_cell, median, print_table, report
 from scripts.bench.scale import measure_create_and_remove, simulated_workers, spread_spec
 from scripts.cluster import STOP_TASKS, Cluster
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import ModeKind
 
 TARGET_S: Final = 5.0

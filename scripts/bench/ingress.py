@@ -24,8 +24,8 @@ from typing import Final
 
 from scripts.bench.proxy import NGINX
 from scripts.cluster import Namespaces, Node
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket

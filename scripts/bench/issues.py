@@ -17,11 +17,11 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import AppliedStateView, StoreView
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 ROUNDS: Final = 9
 

@@ -35,7 +35,7 @@ from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.security import identity as identities
 

@@ -27,9 +27,9 @@ from scripts.cluster import Cluster
 from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
 from swarmpy.errors import SwarmError
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.user_tokens import new_user_token, parse_user_token
 

@@ -27,10 +27,10 @@ import msgspec
 from scripts.bench.report import Row, median, print_table, report
 from scripts.cluster import Cluster, Node, until
 from swarmpy.client import Client
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.logs.search import LoggedTask
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.worker.concurrency.subprocess_jobs import IDLE_TIMEOUT_S
 from swarmpy.worker.logs.archive import RECORD
 from swarmpy.worker.logs.format import Stream

@@ -27,8 +27,8 @@ from scripts.cluster import Cluster
 from scripts.cluster.network import Namespaces
 from scripts.cluster.node import Node, NodeLocation
 from scripts.cluster.polling import until
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import MeshSpec
 
 
 def lose_packets(location: NodeLocation, percent: float) -> None:

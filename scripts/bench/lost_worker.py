@@ -27,7 +27,7 @@ import msgspec
 from scripts.bench.processes import require
 from scripts.bench.report import print_table, report
 from scripts.bench.steady_load import Request, Target
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import NodeState
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 from tests.support.overlay_swarm import OverlaySwarm

@@ -16,8 +16,8 @@ from scripts.cluster import Cluster, until
 from scripts.cluster.node import Node
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.node import Node as NodeRow
+from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.states import NodeRole
 
 DATA: Final = b"x" * 100

@@ -31,9 +31,9 @@ from scripts.cluster import Namespaces, Node, until
 from swarmpy import __version__
 from swarmpy.daemon.settings import WIREGUARD
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.upgrade import UpgradeState
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.upgrade import UpgradeState
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.worker.network.link import names
 from swarmpy.worker.runtime import node_key
 from tests.support.installations import InstalledCluster, installed_cluster, make_release

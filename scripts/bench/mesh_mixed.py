@@ -21,7 +21,7 @@ from typing import Final
 
 from scripts.bench.report import print_table, report
 from scripts.cluster import Namespaces, Node
-from swarmpy.model.mesh import MeshPhase
+from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from tests.support.marked_traffic import capturing, find_paths, lost_sizes, run_on, start_paths
 from tests.support.swarm import Swarm

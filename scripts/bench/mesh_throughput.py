@@ -32,8 +32,8 @@ from scripts.bench.report import median, print_table, report
 from scripts.cluster import Node, until
 from scripts.cluster.polling import blocking_until
 from swarmpy.daemon.wireguard_go import NICENESS
-from swarmpy.model.mesh import MeshDriver
-from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceSpec
+from swarmpy.model.networking.mesh import MeshDriver
+from swarmpy.model.spec.service_spec import EndpointSpec, Placement, PortSpec, ServiceSpec
 from tests.support.overlay_swarm import OverlaySwarm, address, service
 
 PORT: Final = 5201

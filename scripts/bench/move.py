@@ -37,9 +37,9 @@ from scripts.bench.report import median, print_table, report
 from scripts.cluster import Node, until
 from scripts.cluster.slow_switch import delayed
 from swarmpy.linux import proc
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import Availability, MountType
-from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 from tests.support.heartbeats import fast_heartbeats
 from tests.support.overlay_swarm import OverlaySwarm, service
 from tests.support.sshd import Laptop, SshServer

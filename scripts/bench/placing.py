@@ -26,11 +26,11 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec, Platform
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.spec import Placement, Resources, TaskSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.spec.service_spec import Placement, Resources, TaskSpec
 from swarmpy.model.states import NodeState, Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 
 TARGET_S: Final = 6.0
 BATCH: Final = 200

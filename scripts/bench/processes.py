@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.protocol import Applied
 

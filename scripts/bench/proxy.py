@@ -32,7 +32,7 @@ from typing import Final
 from scripts.bench.processes import apply_endpoints, require, stop_on_exit
 from scripts.cluster.node import node_python
 from scripts.compiled_wheel import unpack
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     AppProtocol,
     Backend,
     EndpointsUpdate,

@@ -24,7 +24,7 @@ from scripts.cluster import Cluster
 from scripts.cluster.polling import until
 from swarmpy.cli.resolve.dns_client import encode_query, parse_response, send_query
 from swarmpy.client import Client
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import ModeKind, TaskState
 
 MANAGERS: Final = 3

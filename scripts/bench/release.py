@@ -31,14 +31,11 @@ from scripts.bench.report import print_table, report
 from scripts.bench.routes import NGINX
 from scripts.cluster import Cluster, until
 from swarmpy.client import Client, TaskFilter
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Healthcheck,
@@ -49,6 +46,9 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Runtime
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.service import Service
 
 TARGET, PUBLISHED, HTTP_PORT, HTTPS_PORT = 8000, 8001, 8080, 8443
 REPLICAS: Final = 3

@@ -23,8 +23,8 @@ from scripts.bench.report import Row, print_table, report
 from scripts.bench.update import web_spec
 from scripts.cluster import Cluster, Node, until
 from scripts.cluster.node import STOP_TIMEOUT_S
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceMode
 
 PORTS: Final = {18660: AppProtocol.HTTP, 18661: AppProtocol.TCP}
 REQUEST_TIMEOUT_S: Final = 60.0

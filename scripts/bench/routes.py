@@ -34,15 +34,23 @@ from scripts.bench.processes import require, stop_on_exit
 from scripts.bench.report import median, print_table, report
 from scripts.cluster import Cluster, until
 from swarmpy.linux import proc
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    EndpointSpec,
+    PortSpec,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import Availability, Runtime, UpdateOrder
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 
 HOST: Final = "bench.test"

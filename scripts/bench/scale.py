@@ -32,7 +32,7 @@ from scripts.bench.report import Row, format_cell, median, print_table, report
 from scripts.cluster import STOP_TASKS, Cluster, until
 from swarmpy.client import Client
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import Placement, ServiceSpec
+from swarmpy.model.spec.service_spec import Placement, ServiceSpec
 from swarmpy.model.states import NodeState
 
 REGISTER_TARGET_S: Final = 10.0

@@ -21,7 +21,7 @@ from scripts.bench.report import format_cell, median, print_table, report
 from scripts.bench.scale import measure_create_and_remove, simulated_workers, spread_spec
 from scripts.cluster import Cluster
 from swarmpy.client import SecretSpec
-from swarmpy.model.spec import FileReference, ServiceSpec
+from swarmpy.model.spec.service_spec import FileReference, ServiceSpec
 
 TARGET_S: Final = 2.0
 

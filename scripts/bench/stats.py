@@ -31,8 +31,8 @@ from scripts.cluster import Cluster, until
 from swarmpy.client import Client
 from swarmpy.manager.stats.cluster_stats import NODE_HISTORY_BYTES, SERVICE_HISTORY_BYTES
 from swarmpy.manager.stats.history import UsageHistory
-from swarmpy.model.stats import HISTORY_S, Usage
-from swarmpy.model.stats_report import MIN_PERIOD_S, round_period_s
+from swarmpy.model.reports.stats import HISTORY_S, Usage
+from swarmpy.model.reports.stats_report import MIN_PERIOD_S, round_period_s
 from swarmpy.worker.session.stats.sampler import MAX_CPU_SHARE
 from swarmpy.worker.session.stats.tasks import SampledTask, TaskUsageReader
 

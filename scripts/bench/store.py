@@ -35,9 +35,9 @@ from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 UPDATES_TARGET: Final = 20_000.0
 RESTORE_TARGET_S: Final = 8.0

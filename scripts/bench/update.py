@@ -21,10 +21,18 @@ from scripts.bench.load import HttpLoad
 from scripts.bench.report import Row, format_cell, median, print_table, report
 from scripts.cluster import ROOT, Cluster
 from swarmpy.client import Client
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, Healthcheck, PortSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    EndpointSpec,
+    Healthcheck,
+    PortSpec,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.model.states import Runtime
+from swarmpy.model.workload.service import Service
 
 TARGET_S: Final = 3.0
 DOCKER_S: Final = 16.3

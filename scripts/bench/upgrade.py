@@ -29,9 +29,9 @@ from scripts.bench.restart import PortProber
 from scripts.cluster import until
 from swarmpy import __version__
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceMode, ServiceSpec
-from swarmpy.model.upgrade import Upgrade, UpgradeState
+from swarmpy.model.cluster.upgrade import Upgrade, UpgradeState
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceMode, ServiceSpec
 from tests.support.installations import IS_DAEMON, InstalledCluster, failing_if, installed_cluster, make_release
 from tests.support.managers import wait_for_tasks
 

@@ -22,7 +22,7 @@ from scripts.bench.application import Application
 from scripts.bench.developer import SERVICE, STACK, TIMEOUT_S, Developer, developer_with_swarm, load_base
 from scripts.bench.report import Row, print_table, report
 from scripts.cluster import until
-from swarmpy.model.swarm_image import COPIES, stored_bytes
+from swarmpy.model.spec.swarm_image import COPIES, stored_bytes
 
 
 async def wait_for_version(developer: Developer, version: int, replicas: int, node_id: str) -> None:

@@ -22,8 +22,8 @@ import grpc
 
 from scripts.bench.report import Row, print_table, report
 from scripts.cluster import Cluster, Node, until
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import encode_json

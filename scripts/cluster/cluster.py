@@ -18,8 +18,8 @@ from swarmpy.addresses import CONTROL_PORT, Address
 from swarmpy.client import Client
 from swarmpy.daemon.full_disk import unmount_run_directory
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec, JoinTokens
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.cluster import ClusterSpec, JoinTokens
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import NodeRole, NodeState
 
 KEEP_LOGS_VARIABLE: Final = "SWARMPY_KEEP_LOGS"

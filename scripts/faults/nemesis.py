@@ -15,7 +15,7 @@ from scripts.faults.plan import Episode, Fault
 from scripts.faults.testbed import FaultTestbed
 from swarmpy.addresses import CONTROL_PORT
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.config import MAX_CONFIG_BYTES, ConfigSpec
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES, ConfigSpec
 from swarmpy.model.states import NodeRole
 
 TIMEOUT_S: Final = 60.0

@@ -13,7 +13,7 @@ from scripts.cluster import ROOT, Cluster, LoopbackBlock, Namespaces, Node, can_
 from scripts.faults.clock_hook.sitecustomize import OFFSET, VARIABLE
 from scripts.faults.plan import FaultPlan
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 
 HOOK: Final = Path(__file__).with_name("clock_hook")
 DISK_BYTES: Final = 384 * 1024 * 1024

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import Node, until
-from swarmpy.model import adoption
+from swarmpy.model.deploys import adoption
 
 PROJECT_FILE: Final = """\
 services:

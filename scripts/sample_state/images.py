@@ -9,14 +9,14 @@ from typing import Final
 from msgspec.structs import replace
 
 from scripts.cluster import Node
-from swarmpy.model.service import SourceRevision
-from swarmpy.model.spec import (
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     Placement,
     ServiceSpec,
     TaskSpec,
 )
+from swarmpy.model.workload.service import SourceRevision
 from tests.support.images import Entry, ImageBuilder, busybox_image, directory, write_layout_tar
 from tests.support.swarm_images import upload
 

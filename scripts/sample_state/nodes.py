@@ -14,7 +14,7 @@ from typing import Final
 from scripts.cluster import Cluster, Node, until
 from scripts.sample_state.commands import CONTAINER, run_commands
 from swarmpy import __version__
-from swarmpy.model.reboot import RebootStep
+from swarmpy.model.cluster.reboot import RebootStep
 from swarmpy.model.states import NodeState
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.installations import make_release

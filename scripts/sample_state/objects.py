@@ -6,8 +6,7 @@ from typing import Final
 
 from scripts.cluster import Node
 from scripts.sample_state.commands import run_commands
-from swarmpy.model.service import RegistryAuth
-from swarmpy.model.spec import (
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     FileReference,
@@ -16,6 +15,7 @@ from swarmpy.model.spec import (
     ServiceSpec,
     TaskSpec,
 )
+from swarmpy.model.workload.service import RegistryAuth
 
 STACK_FILE: Final = "services: {idle: {command: /bin/sleep 1000, deploy: {replicas: 0}, x-swarmpy: {runtime: process}}}"
 SETUP_COMMANDS: Final = (

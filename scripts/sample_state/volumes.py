@@ -9,7 +9,7 @@ from typing import Final
 
 from scripts.cluster import Cluster, Node, until
 from scripts.sample_state.commands import CONTAINER, run_commands, while_paused
-from swarmpy.model.spec import (
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
 )
 from tests.support.volume_plugin import VolumePluginServer

@@ -18,7 +18,7 @@ from scripts.cluster import ROOT, Node
 from scripts.cluster.command_line import Output
 from scripts.trial.hosts import Hosts
 from scripts.trial.load import records
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 COMMAND_TIMEOUT_S: Final = 300.0
 

@@ -23,10 +23,10 @@ from scripts.trial.deployment import TrialError
 from scripts.trial.manager_replacement import replace_manager
 from scripts.trial.production import RECOVERY_TIMEOUT_S, Production
 from swarmpy.errors import SwarmError
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 FAULT_S: Final = 20.0
 """How long a disk stays full, a member stays away, or a lost node stays lost once it is marked down."""

@@ -15,8 +15,8 @@ from typing import Final
 
 from scripts.cluster import ROOT, STOP_TASKS, Cluster, Namespaces, Node
 from scripts.trial.disks import Disk
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.worker.volume.mount_syscalls import mount, unmount_below
 
 _VISITORS: Final = 100

@@ -13,7 +13,7 @@ from typing import Final
 from scripts.cluster import Node, until
 from scripts.trial.production import RECOVERY_TIMEOUT_S, Production
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import NodeRole
 
 ELECTION_TIMEOUT_S: Final = 15.0

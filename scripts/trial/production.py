@@ -21,8 +21,8 @@ from scripts.trial.hosts import Hosts
 from scripts.trial.load import records
 from scripts.trial.load.web import upload_content
 from swarmpy.errors import SwarmError
-from swarmpy.model.backup_target import TargetAccess
 from swarmpy.model.states import NodeState, UpdateState
+from swarmpy.model.storage.backup_target import TargetAccess
 
 SHOP_HOST: Final = "shop.internal"
 RECOVERY_TIMEOUT_S: Final = 180.0

@@ -15,7 +15,7 @@ from scripts.trial.deployment import TrialError
 from scripts.trial.production import Production
 from swarmpy.errors import SwarmError
 from swarmpy.linux import proc
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
 
 STALL_S: Final = 90.0
 REPORT_S: Final = 60.0

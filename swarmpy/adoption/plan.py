@@ -14,9 +14,9 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.network_request import parse_network_request
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.errors import SwarmError
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import MountType
 
 _OVERLAY_OPTION_PREFIX: Final = "com.docker.network.driver.overlay."

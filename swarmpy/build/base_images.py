@@ -20,8 +20,8 @@ from swarmpy.suppress import suppress_code
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.images import ImageDetail
-    from swarmpy.model.image import ImageLayer
-    from swarmpy.model.service import RegistryAuth
+    from swarmpy.model.spec.image import ImageLayer
+    from swarmpy.model.workload.service import RegistryAuth
 
 CredentialsProvider = Callable[[str], Awaitable["RegistryAuth | None"]]
 """Returns the credentials for the registry of an image."""

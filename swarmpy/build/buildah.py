@@ -9,7 +9,7 @@ from pathlib import Path
 from swarmpy.build.program import OutputCallback as OutputCallback
 from swarmpy.build.program import Program
 from swarmpy.errors import precondition
-from swarmpy.model.node import RUNC
+from swarmpy.model.cluster.node import RUNC
 
 
 class Buildah(Program):

@@ -34,7 +34,7 @@ from swarmpy.client.images import pieces_of
 from swarmpy.daemon.node_address import primary_address
 from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.network import HOST_GATEWAY
+from swarmpy.model.networking.network import HOST_GATEWAY
 from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.manifests import LAYERS, Descriptor, oci_layer_type
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
@@ -42,7 +42,7 @@ from swarmpy.registry.reference import Reference, parse_reference
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.image import ImageLayer
+    from swarmpy.model.spec.image import ImageLayer
 
 _TARGET: Final = "--target="
 _IGNORE_FILE: Final = "--ignorefile="

@@ -21,7 +21,7 @@ from swarmpy.buildkit.api.ssh_pb2_grpc import SSHStub
 from swarmpy.buildkit.api.upload_pb2_grpc import UploadStub
 from swarmpy.buildkit.waitable_names import WaitableNameTable
 from swarmpy.errors import invalid, precondition
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.registry.docker_config import server_key
 from swarmpy.registry.reference import parse_reference
 

@@ -15,9 +15,16 @@ from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.formats import json_option, list_options, show_json, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
-from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_URL_LENGTH, AlertMute, MuteKind, ReceiverKind, ReceiverStatus
-from swarmpy.model.issues import ClusterIssue, Severity
-from swarmpy.model.mail import MAX_CREDENTIAL_BYTES
+from swarmpy.model.alerts.issues import ClusterIssue, Severity
+from swarmpy.model.alerts.mail import MAX_CREDENTIAL_BYTES
+from swarmpy.model.alerts.receivers import (
+    MAX_QUEUED_MESSAGES,
+    MAX_URL_LENGTH,
+    AlertMute,
+    MuteKind,
+    ReceiverKind,
+    ReceiverStatus,
+)
 from swarmpy.model.validate.alerts import MAX_CA_BYTES, MAX_HEADER_LENGTH, MAX_HEADERS
 from swarmpy.parsing.data import read_data, read_data_file
 from swarmpy.units import human_duration, parse_lifetime_s

@@ -22,10 +22,10 @@ from swarmpy.docker_json.configs_secrets import config_document, secret_document
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
-from swarmpy.model.config import MAX_CONFIG_BYTES, Config, ConfigSpec
-from swarmpy.model.labels import parse_label_filters
-from swarmpy.model.payloads import ARCHIVE_LABEL
-from swarmpy.model.secret import MAX_SECRET_BYTES, Secret, SecretSpec
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES, Config, ConfigSpec
+from swarmpy.model.spec.labels import parse_label_filters
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL
+from swarmpy.model.spec.secret import MAX_SECRET_BYTES, Secret, SecretSpec
 from swarmpy.parsing.data import read_data, read_data_file
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.template.optional_fields import sorted_by_key

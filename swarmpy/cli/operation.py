@@ -13,8 +13,8 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.transfers import follow_cancellation
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.model.operation import Operation, OperationKind
-from swarmpy.model.volume_transfer import TransferKind
+from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.model.storage.volume_transfer import TransferKind
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

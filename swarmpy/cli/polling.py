@@ -10,7 +10,7 @@ from swarmpy.errors import Code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.operation import Operation
+    from swarmpy.model.reports.operation import Operation
 
 T = TypeVar("T")
 

@@ -7,14 +7,14 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.service.wait_many import wait_for_each
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.payloads import file_references
+from swarmpy.model.spec.payloads import file_references
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
-    from swarmpy.model.config import Config
-    from swarmpy.model.secret import Secret
-    from swarmpy.model.service import Service
+    from swarmpy.model.spec.config import Config
+    from swarmpy.model.spec.secret import Secret
+    from swarmpy.model.workload.service import Service
 
 
 async def follow_rollout(

@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.stats import NodeStats, ServiceStats
+    from swarmpy.model.reports.stats import NodeStats, ServiceStats
 
 Stats = TypeVar("Stats", "NodeStats", "ServiceStats")
 

@@ -71,114 +71,109 @@ if TYPE_CHECKING:
     from swarmpy.clock import Clock as Clock
     from swarmpy.errors import Code as Code
     from swarmpy.errors import SwarmError as SwarmError
-    from swarmpy.model.access import CallerIdentity as CallerIdentity
-    from swarmpy.model.access import Grant as Grant
-    from swarmpy.model.access import Quota as Quota
-    from swarmpy.model.access import Role as Role
-    from swarmpy.model.access import Token as Token
-    from swarmpy.model.access import User as User
-    from swarmpy.model.alerts import AlertMute as AlertMute
-    from swarmpy.model.alerts import MuteKind as MuteKind
-    from swarmpy.model.alerts import ReceiverKind as ReceiverKind
-    from swarmpy.model.alerts import ReceiverStatus as ReceiverStatus
-    from swarmpy.model.attachment import ContainerAttachment as ContainerAttachment
-    from swarmpy.model.audit import AuditPage as AuditPage
-    from swarmpy.model.autoscaling import AutoscalingPolicy as AutoscalingPolicy
-    from swarmpy.model.backup import BackupPoint as BackupPoint
-    from swarmpy.model.backup import BackupStatus as BackupStatus
-    from swarmpy.model.backup import BackupWork as BackupWork
-    from swarmpy.model.backup import LostData as LostData
-    from swarmpy.model.backup import SavedBackup as SavedBackup
-    from swarmpy.model.backup_policy import BackupMode as BackupMode
-    from swarmpy.model.backup_policy import BackupPolicy as BackupPolicy
-    from swarmpy.model.backup_target import BackupTarget as BackupTarget
-    from swarmpy.model.backup_target import RepositoryAccess as RepositoryAccess
-    from swarmpy.model.backup_target import TargetAccess as TargetAccess
-    from swarmpy.model.backup_target import TargetCredentials as TargetCredentials
-    from swarmpy.model.cluster import Cluster as Cluster
-    from swarmpy.model.cluster import ClusterSpec as ClusterSpec
-    from swarmpy.model.cluster import JoinTokens as JoinTokens
-    from swarmpy.model.config import Config as Config
-    from swarmpy.model.config import ConfigSpec as ConfigSpec
-    from swarmpy.model.container import ContainerConfig as ContainerConfig
-    from swarmpy.model.container import RestartRule as RestartRule
-    from swarmpy.model.deploy_run import DesiredService as DesiredService
-    from swarmpy.model.deploy_run import StackObject as StackObject
-    from swarmpy.model.deploys import StackDeploy as StackDeploy
-    from swarmpy.model.endpoints import AppProtocol as AppProtocol
-    from swarmpy.model.endpoints import PublishMode as PublishMode
-    from swarmpy.model.endpoints import Transport as Transport
-    from swarmpy.model.event import NodeEvent as NodeEvent
-    from swarmpy.model.history import HistoryEntry as HistoryEntry
-    from swarmpy.model.history import StackRollbackStep as StackRollbackStep
-    from swarmpy.model.host_paths import PathLocations as PathLocations
-    from swarmpy.model.image import ImageDetail as ImageDetail
-    from swarmpy.model.image import LocalImage as LocalImage
-    from swarmpy.model.image import PullStep as PullStep
-    from swarmpy.model.image import RegisteredImage as RegisteredImage
-    from swarmpy.model.issues import ClusterIssue as ClusterIssue
-    from swarmpy.model.issues import Remedy as Remedy
-    from swarmpy.model.issues import Severity as Severity
-    from swarmpy.model.mesh import MeshImpact as MeshImpact
-    from swarmpy.model.mesh import MeshSpec as MeshSpec
-    from swarmpy.model.network import Network as Network
-    from swarmpy.model.network import NetworkSpec as NetworkSpec
-    from swarmpy.model.node import DrainImpact as DrainImpact
-    from swarmpy.model.node import Node as Node
-    from swarmpy.model.node import NodeDescription as NodeDescription
-    from swarmpy.model.node import NodeSpec as NodeSpec
-    from swarmpy.model.node_info import NodeInfo as NodeInfo
-    from swarmpy.model.operation import Operation as Operation
-    from swarmpy.model.operation import OperationKind as OperationKind
-    from swarmpy.model.ping import PingResult as PingResult
-    from swarmpy.model.ping import PingStatus as PingStatus
-    from swarmpy.model.restore_point import StackRestorePlan as StackRestorePlan
-    from swarmpy.model.results import Change as Change
-    from swarmpy.model.results import ClusterInfo as ClusterInfo
-    from swarmpy.model.results import ConsensusMember as ConsensusMember
-    from swarmpy.model.results import RootCertificate as RootCertificate
-    from swarmpy.model.rollout import RolloutPolicy as RolloutPolicy
-    from swarmpy.model.rollout import UpdateHook as UpdateHook
-    from swarmpy.model.rollout_status import RolloutAction as RolloutAction
-    from swarmpy.model.route import AcmeDnsSpec as AcmeDnsSpec
-    from swarmpy.model.route import EdgeSpec as EdgeSpec
-    from swarmpy.model.route import ProxyProtocolSpec as ProxyProtocolSpec
-    from swarmpy.model.route import RouteSpec as RouteSpec
-    from swarmpy.model.route import TlsMode as TlsMode
-    from swarmpy.model.route_status import CertificateStatus as CertificateStatus
-    from swarmpy.model.route_status import EdgeNodeStatus as EdgeNodeStatus
-    from swarmpy.model.route_status import RouteListing as RouteListing
-    from swarmpy.model.route_status import RouteStatus as RouteStatus
-    from swarmpy.model.secret import Secret as Secret
-    from swarmpy.model.secret import SecretSpec as SecretSpec
-    from swarmpy.model.service import RegistryAuth as RegistryAuth
-    from swarmpy.model.service import Service as Service
-    from swarmpy.model.service import ServiceVersion as ServiceVersion
-    from swarmpy.model.service import SourceRevision as SourceRevision
-    from swarmpy.model.spec import ContainerSpec as ContainerSpec
-    from swarmpy.model.spec import DeviceMapping as DeviceMapping
-    from swarmpy.model.spec import EndpointSpec as EndpointSpec
-    from swarmpy.model.spec import FileReference as FileReference
-    from swarmpy.model.spec import Healthcheck as Healthcheck
-    from swarmpy.model.spec import Isolation as Isolation
-    from swarmpy.model.spec import LogDriver as LogDriver
-    from swarmpy.model.spec import Mount as Mount
-    from swarmpy.model.spec import NetworkAttachment as NetworkAttachment
-    from swarmpy.model.spec import OmittedSettings as OmittedSettings
-    from swarmpy.model.spec import Placement as Placement
-    from swarmpy.model.spec import PortSpec as PortSpec
-    from swarmpy.model.spec import Resources as Resources
-    from swarmpy.model.spec import RestartPolicy as RestartPolicy
-    from swarmpy.model.spec import Schedule as Schedule
-    from swarmpy.model.spec import ServiceMode as ServiceMode
-    from swarmpy.model.spec import ServiceSpec as ServiceSpec
-    from swarmpy.model.spec import TaskSpec as TaskSpec
-    from swarmpy.model.spec import Ulimit as Ulimit
-    from swarmpy.model.spec import UpdateConfig as UpdateConfig
-    from swarmpy.model.sso import Issuer as Issuer
-    from swarmpy.model.sso import IssuerKind as IssuerKind
-    from swarmpy.model.sso import IssuerSpec as IssuerSpec
-    from swarmpy.model.sso import SsoRule as SsoRule
+    from swarmpy.model.access.audit import AuditPage as AuditPage
+    from swarmpy.model.access.sso import Issuer as Issuer
+    from swarmpy.model.access.sso import IssuerKind as IssuerKind
+    from swarmpy.model.access.sso import IssuerSpec as IssuerSpec
+    from swarmpy.model.access.sso import SsoRule as SsoRule
+    from swarmpy.model.access.users import CallerIdentity as CallerIdentity
+    from swarmpy.model.access.users import Grant as Grant
+    from swarmpy.model.access.users import Quota as Quota
+    from swarmpy.model.access.users import Role as Role
+    from swarmpy.model.access.users import Token as Token
+    from swarmpy.model.access.users import User as User
+    from swarmpy.model.alerts.issues import ClusterIssue as ClusterIssue
+    from swarmpy.model.alerts.issues import Remedy as Remedy
+    from swarmpy.model.alerts.issues import Severity as Severity
+    from swarmpy.model.alerts.receivers import AlertMute as AlertMute
+    from swarmpy.model.alerts.receivers import MuteKind as MuteKind
+    from swarmpy.model.alerts.receivers import ReceiverKind as ReceiverKind
+    from swarmpy.model.alerts.receivers import ReceiverStatus as ReceiverStatus
+    from swarmpy.model.cluster.cluster import Cluster as Cluster
+    from swarmpy.model.cluster.cluster import ClusterSpec as ClusterSpec
+    from swarmpy.model.cluster.cluster import JoinTokens as JoinTokens
+    from swarmpy.model.cluster.node import DrainImpact as DrainImpact
+    from swarmpy.model.cluster.node import Node as Node
+    from swarmpy.model.cluster.node import NodeDescription as NodeDescription
+    from swarmpy.model.cluster.node import NodeSpec as NodeSpec
+    from swarmpy.model.cluster.node_info import NodeInfo as NodeInfo
+    from swarmpy.model.cluster.upgrade import Upgrade as Upgrade
+    from swarmpy.model.cluster.upgrade import UpgradeAction as UpgradeAction
+    from swarmpy.model.cluster.upgrade import UpgradeArchive as UpgradeArchive
+    from swarmpy.model.deploys.deploy_run import DesiredService as DesiredService
+    from swarmpy.model.deploys.deploy_run import StackObject as StackObject
+    from swarmpy.model.deploys.history import HistoryEntry as HistoryEntry
+    from swarmpy.model.deploys.history import StackRollbackStep as StackRollbackStep
+    from swarmpy.model.deploys.stack_deploy import StackDeploy as StackDeploy
+    from swarmpy.model.networking.endpoints import AppProtocol as AppProtocol
+    from swarmpy.model.networking.endpoints import PublishMode as PublishMode
+    from swarmpy.model.networking.endpoints import Transport as Transport
+    from swarmpy.model.networking.mesh import MeshImpact as MeshImpact
+    from swarmpy.model.networking.mesh import MeshSpec as MeshSpec
+    from swarmpy.model.networking.network import Network as Network
+    from swarmpy.model.networking.network import NetworkSpec as NetworkSpec
+    from swarmpy.model.networking.ping import PingResult as PingResult
+    from swarmpy.model.networking.ping import PingStatus as PingStatus
+    from swarmpy.model.networking.route import AcmeDnsSpec as AcmeDnsSpec
+    from swarmpy.model.networking.route import EdgeSpec as EdgeSpec
+    from swarmpy.model.networking.route import ProxyProtocolSpec as ProxyProtocolSpec
+    from swarmpy.model.networking.route import RouteSpec as RouteSpec
+    from swarmpy.model.networking.route import TlsMode as TlsMode
+    from swarmpy.model.networking.route_status import CertificateStatus as CertificateStatus
+    from swarmpy.model.networking.route_status import EdgeNodeStatus as EdgeNodeStatus
+    from swarmpy.model.networking.route_status import RouteListing as RouteListing
+    from swarmpy.model.networking.route_status import RouteStatus as RouteStatus
+    from swarmpy.model.reports.event import NodeEvent as NodeEvent
+    from swarmpy.model.reports.operation import Operation as Operation
+    from swarmpy.model.reports.operation import OperationKind as OperationKind
+    from swarmpy.model.reports.results import Change as Change
+    from swarmpy.model.reports.results import ClusterInfo as ClusterInfo
+    from swarmpy.model.reports.results import ConsensusMember as ConsensusMember
+    from swarmpy.model.reports.results import RootCertificate as RootCertificate
+    from swarmpy.model.reports.stats import NodeStats as NodeStats
+    from swarmpy.model.reports.stats import ServiceStats as ServiceStats
+    from swarmpy.model.reports.stats import StatsPoint as StatsPoint
+    from swarmpy.model.reports.stats import TaskStats as TaskStats
+    from swarmpy.model.reports.usage import ContainerFigures as ContainerFigures
+    from swarmpy.model.reports.usage import ContainerProcess as ContainerProcess
+    from swarmpy.model.spec.autoscaling import AutoscalingPolicy as AutoscalingPolicy
+    from swarmpy.model.spec.backup_policy import BackupMode as BackupMode
+    from swarmpy.model.spec.backup_policy import BackupPolicy as BackupPolicy
+    from swarmpy.model.spec.config import Config as Config
+    from swarmpy.model.spec.config import ConfigSpec as ConfigSpec
+    from swarmpy.model.spec.container import ContainerConfig as ContainerConfig
+    from swarmpy.model.spec.container import RestartRule as RestartRule
+    from swarmpy.model.spec.image import ImageDetail as ImageDetail
+    from swarmpy.model.spec.image import LocalImage as LocalImage
+    from swarmpy.model.spec.image import PullStep as PullStep
+    from swarmpy.model.spec.image import RegisteredImage as RegisteredImage
+    from swarmpy.model.spec.rollout import RolloutPolicy as RolloutPolicy
+    from swarmpy.model.spec.rollout import UpdateHook as UpdateHook
+    from swarmpy.model.spec.secret import Secret as Secret
+    from swarmpy.model.spec.secret import SecretSpec as SecretSpec
+    from swarmpy.model.spec.service_spec import ContainerSpec as ContainerSpec
+    from swarmpy.model.spec.service_spec import DeviceMapping as DeviceMapping
+    from swarmpy.model.spec.service_spec import EndpointSpec as EndpointSpec
+    from swarmpy.model.spec.service_spec import FileReference as FileReference
+    from swarmpy.model.spec.service_spec import Healthcheck as Healthcheck
+    from swarmpy.model.spec.service_spec import Isolation as Isolation
+    from swarmpy.model.spec.service_spec import LogDriver as LogDriver
+    from swarmpy.model.spec.service_spec import Mount as Mount
+    from swarmpy.model.spec.service_spec import NetworkAttachment as NetworkAttachment
+    from swarmpy.model.spec.service_spec import OmittedSettings as OmittedSettings
+    from swarmpy.model.spec.service_spec import Placement as Placement
+    from swarmpy.model.spec.service_spec import PortSpec as PortSpec
+    from swarmpy.model.spec.service_spec import Resources as Resources
+    from swarmpy.model.spec.service_spec import RestartPolicy as RestartPolicy
+    from swarmpy.model.spec.service_spec import Schedule as Schedule
+    from swarmpy.model.spec.service_spec import ServiceMode as ServiceMode
+    from swarmpy.model.spec.service_spec import ServiceSpec as ServiceSpec
+    from swarmpy.model.spec.service_spec import TaskSpec as TaskSpec
+    from swarmpy.model.spec.service_spec import Ulimit as Ulimit
+    from swarmpy.model.spec.service_spec import UpdateConfig as UpdateConfig
+    from swarmpy.model.spec.swarm_image import ImageBlob as ImageBlob
+    from swarmpy.model.spec.swarm_image import SwarmImage as SwarmImage
+    from swarmpy.model.spec.swarm_image import SwarmImageStatus as SwarmImageStatus
     from swarmpy.model.states import Availability as Availability
     from swarmpy.model.states import ConcurrencyPolicy as ConcurrencyPolicy
     from swarmpy.model.states import EndpointMode as EndpointMode
@@ -194,24 +189,29 @@ if TYPE_CHECKING:
     from swarmpy.model.states import TaskState as TaskState
     from swarmpy.model.states import UpdateOrder as UpdateOrder
     from swarmpy.model.states import VolumeAffinity as VolumeAffinity
-    from swarmpy.model.stats import NodeStats as NodeStats
-    from swarmpy.model.stats import ServiceStats as ServiceStats
-    from swarmpy.model.stats import StatsPoint as StatsPoint
-    from swarmpy.model.stats import TaskStats as TaskStats
-    from swarmpy.model.swarm_image import ImageBlob as ImageBlob
-    from swarmpy.model.swarm_image import SwarmImage as SwarmImage
-    from swarmpy.model.swarm_image import SwarmImageStatus as SwarmImageStatus
-    from swarmpy.model.task import Task as Task
-    from swarmpy.model.unsaved_files import UnsavedDatabase as UnsavedDatabase
-    from swarmpy.model.upgrade import Upgrade as Upgrade
-    from swarmpy.model.upgrade import UpgradeAction as UpgradeAction
-    from swarmpy.model.upgrade import UpgradeArchive as UpgradeArchive
-    from swarmpy.model.usage import ContainerFigures as ContainerFigures
-    from swarmpy.model.usage import ContainerProcess as ContainerProcess
-    from swarmpy.model.verdict import NodeVerdict as NodeVerdict
-    from swarmpy.model.volume import LocalVolume as LocalVolume
-    from swarmpy.model.volume_transfer import TransferPlan as TransferPlan
-    from swarmpy.model.volume_transfer import VolumeTransfer as VolumeTransfer
+    from swarmpy.model.storage.backup import BackupPoint as BackupPoint
+    from swarmpy.model.storage.backup import BackupStatus as BackupStatus
+    from swarmpy.model.storage.backup import BackupWork as BackupWork
+    from swarmpy.model.storage.backup import LostData as LostData
+    from swarmpy.model.storage.backup import SavedBackup as SavedBackup
+    from swarmpy.model.storage.backup_target import BackupTarget as BackupTarget
+    from swarmpy.model.storage.backup_target import RepositoryAccess as RepositoryAccess
+    from swarmpy.model.storage.backup_target import TargetAccess as TargetAccess
+    from swarmpy.model.storage.backup_target import TargetCredentials as TargetCredentials
+    from swarmpy.model.storage.host_paths import PathLocations as PathLocations
+    from swarmpy.model.storage.restore_point import StackRestorePlan as StackRestorePlan
+    from swarmpy.model.storage.unsaved_files import UnsavedDatabase as UnsavedDatabase
+    from swarmpy.model.storage.volume import LocalVolume as LocalVolume
+    from swarmpy.model.storage.volume_transfer import TransferPlan as TransferPlan
+    from swarmpy.model.storage.volume_transfer import VolumeTransfer as VolumeTransfer
+    from swarmpy.model.workload.attachment import ContainerAttachment as ContainerAttachment
+    from swarmpy.model.workload.rollout_status import RolloutAction as RolloutAction
+    from swarmpy.model.workload.service import RegistryAuth as RegistryAuth
+    from swarmpy.model.workload.service import Service as Service
+    from swarmpy.model.workload.service import ServiceVersion as ServiceVersion
+    from swarmpy.model.workload.service import SourceRevision as SourceRevision
+    from swarmpy.model.workload.task import Task as Task
+    from swarmpy.model.workload.verdict import NodeVerdict as NodeVerdict
     from swarmpy.reasons import Reason as Reason
     from swarmpy.spec_diff.versions import VersionDiff as VersionDiff
 
@@ -243,58 +243,58 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.users": "CreatedBundle CreatedToken",
     "swarmpy.clock": "Clock",
     "swarmpy.errors": "Code SwarmError",
-    "swarmpy.model.access": "CallerIdentity Grant Quota Role Token User",
-    "swarmpy.model.alerts": "AlertMute MuteKind ReceiverKind ReceiverStatus",
-    "swarmpy.model.attachment": "ContainerAttachment",
-    "swarmpy.model.audit": "AuditPage",
-    "swarmpy.model.autoscaling": "AutoscalingPolicy",
-    "swarmpy.model.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
-    "swarmpy.model.backup_policy": "BackupMode BackupPolicy",
-    "swarmpy.model.backup_target": "BackupTarget RepositoryAccess TargetAccess TargetCredentials",
-    "swarmpy.model.cluster": "Cluster ClusterSpec JoinTokens",
-    "swarmpy.model.config": "Config ConfigSpec",
-    "swarmpy.model.container": "ContainerConfig RestartRule",
-    "swarmpy.model.deploy_run": "DesiredService StackObject",
-    "swarmpy.model.deploys": "StackDeploy",
-    "swarmpy.model.endpoints": "AppProtocol PublishMode Transport",
-    "swarmpy.model.event": "NodeEvent",
-    "swarmpy.model.history": "HistoryEntry StackRollbackStep",
-    "swarmpy.model.host_paths": "PathLocations",
-    "swarmpy.model.image": "ImageDetail LocalImage PullStep RegisteredImage",
-    "swarmpy.model.issues": "ClusterIssue Remedy Severity",
-    "swarmpy.model.mesh": "MeshImpact MeshSpec",
-    "swarmpy.model.network": "Network NetworkSpec",
-    "swarmpy.model.node": "DrainImpact Node NodeDescription NodeSpec",
-    "swarmpy.model.node_info": "NodeInfo",
-    "swarmpy.model.operation": "Operation OperationKind",
-    "swarmpy.model.ping": "PingResult PingStatus",
-    "swarmpy.model.restore_point": "StackRestorePlan",
-    "swarmpy.model.results": "Change ClusterInfo ConsensusMember RootCertificate",
-    "swarmpy.model.rollout": "RolloutPolicy UpdateHook",
-    "swarmpy.model.rollout_status": "RolloutAction",
-    "swarmpy.model.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
-    "swarmpy.model.route_status": "CertificateStatus EdgeNodeStatus RouteListing RouteStatus",
-    "swarmpy.model.secret": "Secret SecretSpec",
-    "swarmpy.model.service": "RegistryAuth Service ServiceVersion SourceRevision",
-    "swarmpy.model.spec": (
+    "swarmpy.model.access.users": "CallerIdentity Grant Quota Role Token User",
+    "swarmpy.model.alerts.receivers": "AlertMute MuteKind ReceiverKind ReceiverStatus",
+    "swarmpy.model.workload.attachment": "ContainerAttachment",
+    "swarmpy.model.access.audit": "AuditPage",
+    "swarmpy.model.spec.autoscaling": "AutoscalingPolicy",
+    "swarmpy.model.storage.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
+    "swarmpy.model.spec.backup_policy": "BackupMode BackupPolicy",
+    "swarmpy.model.storage.backup_target": "BackupTarget RepositoryAccess TargetAccess TargetCredentials",
+    "swarmpy.model.cluster.cluster": "Cluster ClusterSpec JoinTokens",
+    "swarmpy.model.spec.config": "Config ConfigSpec",
+    "swarmpy.model.spec.container": "ContainerConfig RestartRule",
+    "swarmpy.model.deploys.deploy_run": "DesiredService StackObject",
+    "swarmpy.model.deploys.stack_deploy": "StackDeploy",
+    "swarmpy.model.networking.endpoints": "AppProtocol PublishMode Transport",
+    "swarmpy.model.reports.event": "NodeEvent",
+    "swarmpy.model.deploys.history": "HistoryEntry StackRollbackStep",
+    "swarmpy.model.storage.host_paths": "PathLocations",
+    "swarmpy.model.spec.image": "ImageDetail LocalImage PullStep RegisteredImage",
+    "swarmpy.model.alerts.issues": "ClusterIssue Remedy Severity",
+    "swarmpy.model.networking.mesh": "MeshImpact MeshSpec",
+    "swarmpy.model.networking.network": "Network NetworkSpec",
+    "swarmpy.model.cluster.node": "DrainImpact Node NodeDescription NodeSpec",
+    "swarmpy.model.cluster.node_info": "NodeInfo",
+    "swarmpy.model.reports.operation": "Operation OperationKind",
+    "swarmpy.model.networking.ping": "PingResult PingStatus",
+    "swarmpy.model.storage.restore_point": "StackRestorePlan",
+    "swarmpy.model.reports.results": "Change ClusterInfo ConsensusMember RootCertificate",
+    "swarmpy.model.spec.rollout": "RolloutPolicy UpdateHook",
+    "swarmpy.model.workload.rollout_status": "RolloutAction",
+    "swarmpy.model.networking.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
+    "swarmpy.model.networking.route_status": "CertificateStatus EdgeNodeStatus RouteListing RouteStatus",
+    "swarmpy.model.spec.secret": "Secret SecretSpec",
+    "swarmpy.model.workload.service": "RegistryAuth Service ServiceVersion SourceRevision",
+    "swarmpy.model.spec.service_spec": (
         "ContainerSpec DeviceMapping EndpointSpec FileReference Healthcheck Isolation LogDriver Mount "
         "NetworkAttachment OmittedSettings Placement PortSpec Resources RestartPolicy Schedule ServiceMode "
         "ServiceSpec TaskSpec Ulimit UpdateConfig"
     ),
-    "swarmpy.model.sso": "Issuer IssuerKind IssuerSpec SsoRule",
+    "swarmpy.model.access.sso": "Issuer IssuerKind IssuerSpec SsoRule",
     "swarmpy.model.states": (
         "Availability ConcurrencyPolicy EndpointMode FailureAction ModeKind MountType NamespaceMode NetworkDriver "
         "NodeRole PlacementStrategy RestartCondition Runtime TaskState UpdateOrder VolumeAffinity"
     ),
-    "swarmpy.model.stats": "NodeStats ServiceStats StatsPoint TaskStats",
-    "swarmpy.model.swarm_image": "ImageBlob SwarmImage SwarmImageStatus",
-    "swarmpy.model.task": "Task",
-    "swarmpy.model.unsaved_files": "UnsavedDatabase",
-    "swarmpy.model.upgrade": "Upgrade UpgradeAction UpgradeArchive",
-    "swarmpy.model.usage": "ContainerFigures ContainerProcess",
-    "swarmpy.model.verdict": "NodeVerdict",
-    "swarmpy.model.volume": "LocalVolume",
-    "swarmpy.model.volume_transfer": "TransferPlan VolumeTransfer",
+    "swarmpy.model.reports.stats": "NodeStats ServiceStats StatsPoint TaskStats",
+    "swarmpy.model.spec.swarm_image": "ImageBlob SwarmImage SwarmImageStatus",
+    "swarmpy.model.workload.task": "Task",
+    "swarmpy.model.storage.unsaved_files": "UnsavedDatabase",
+    "swarmpy.model.cluster.upgrade": "Upgrade UpgradeAction UpgradeArchive",
+    "swarmpy.model.reports.usage": "ContainerFigures ContainerProcess",
+    "swarmpy.model.workload.verdict": "NodeVerdict",
+    "swarmpy.model.storage.volume": "LocalVolume",
+    "swarmpy.model.storage.volume_transfer": "TransferPlan VolumeTransfer",
     "swarmpy.reasons": "Reason",
     "swarmpy.spec_diff.versions": "VersionDiff",
 }

@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.api.v1 import adoptions_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model import adoption as model
+from swarmpy.model.deploys import adoption as model
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.adoptions_pb2_grpc import AdoptionsAsyncStub, NodeAdoptionsAsyncStub  # only in the type stubs

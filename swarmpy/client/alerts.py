@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind, ReceiverStatus, check_receiver_url
-from swarmpy.model.mail import parse_mail_server
+from swarmpy.model.alerts.mail import parse_mail_server
+from swarmpy.model.alerts.receivers import AlertMute, MuteKind, ReceiverKind, ReceiverStatus, check_receiver_url
 from swarmpy.model.validate.alerts import check_email_options, check_headers, check_mute
 from swarmpy.rpc.convert import from_proto
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.api.v1 import audit_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import SwarmError
-from swarmpy.model.audit import AuditPage
+from swarmpy.model.access.audit import AuditPage
 from swarmpy.rpc.convert import unpack
 
 if TYPE_CHECKING:

@@ -9,18 +9,18 @@ from swarmpy.api.v1 import backups_pb2 as pb
 from swarmpy.api.v1 import restores_pb2
 from swarmpy.client.call import Caller
 from swarmpy.errors import precondition
-from swarmpy.model.backup import BackupPoint, BackupStatus, BackupWork, LostData, SavedBackup, barred_status_id
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.backup_target import (
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus, BackupWork, LostData, SavedBackup, barred_status_id
+from swarmpy.model.storage.backup_target import (
     BackupTarget,
     RepositoryAccess,
     TargetAccess,
     TargetCredentials,
     check_credentials,
 )
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.restore_point import StackRestorePlan
-from swarmpy.model.volume_transfer import TransferPlan, VolumeTransfer
+from swarmpy.model.storage.restore_point import StackRestorePlan
+from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
 

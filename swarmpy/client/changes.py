@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.api.v1 import containers_pb2 as pb
-from swarmpy.model.container import ContainerConfig, RestartRule
+from swarmpy.model.spec.container import ContainerConfig, RestartRule
 from swarmpy.rpc.convert import fill
 
 

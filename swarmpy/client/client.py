@@ -57,8 +57,8 @@ if TYPE_CHECKING:
     from swarmpy.client.upgrades import Upgrades
     from swarmpy.client.users import Users, UserTokens
     from swarmpy.client.volumes import Volumes
-    from swarmpy.model.event import NodeEvent
-    from swarmpy.model.service import Service
+    from swarmpy.model.reports.event import NodeEvent
+    from swarmpy.model.workload.service import Service
 
 
 class Client:

@@ -20,10 +20,10 @@ from swarmpy.client.results import (
     UnlockKeys,
 )
 from swarmpy.digest import hex_digest
+from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
-from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.mesh import MeshImpact, MeshSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens
+from swarmpy.model.networking.mesh import MeshImpact, MeshSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.tokens import new_token

@@ -15,7 +15,7 @@ from swarmpy.client.client import Client
 from swarmpy.client.results import Change, ObjectKind
 from swarmpy.docker_json.events import cluster_event, node_event, swarm_event
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.states import NodeRole
 
 _WATCHED: Final = (ObjectKind.NODE, ObjectKind.SERVICE, ObjectKind.CONFIG, ObjectKind.NETWORK, ObjectKind.SECRET)

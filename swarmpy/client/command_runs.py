@@ -17,9 +17,9 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.client.tasks import Tasks
 from swarmpy.errors import Code, precondition
 from swarmpy.model.logs.position import LogCursor
-from swarmpy.model.service import Service
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.suppress import suppress_code

@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 from swarmpy.client.progress import Progress, SlotProgress, trouble
-from swarmpy.model.desired_slots import desired_node_ids
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import desired_node_ids
 from swarmpy.model.states import RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 
 def run_to_wait_for(service: Service) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.client.data_objects import DataObjects
 from swarmpy.client.results import UpdatedConfig
-from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
 
 
 class Configs(DataObjects[ConfigSpec, Config, UpdatedConfig]):

@@ -13,10 +13,10 @@ from swarmpy.client.changes import update_request
 from swarmpy.client.ends import exit_code
 from swarmpy.client.log_lines import LogLine
 from swarmpy.model.base import Model
-from swarmpy.model.container import Container, ContainerConfig, RestartRule
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.image import PullStep as PullStep
-from swarmpy.model.usage import ContainerFigures, ContainerProcess
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.reports.usage import ContainerFigures, ContainerProcess
+from swarmpy.model.spec.container import Container, ContainerConfig, RestartRule
+from swarmpy.model.spec.image import PullStep as PullStep
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

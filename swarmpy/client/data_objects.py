@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ConfigFilter, SecretFilter
-from swarmpy.model.payloads import DataObject, DataSpec
+from swarmpy.model.spec.payloads import DataObject, DataSpec
 from swarmpy.rpc.convert import from_proto, to_proto
 
 if TYPE_CHECKING:

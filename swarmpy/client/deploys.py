@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.client.call import CURRENT_DEPLOY, Caller
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.deploy_report import describe_changes, describe_failure
-from swarmpy.model.deploy_run import MAX_SERVICES_PER_CALL, DeployPhase, DesiredService, StackObject
-from swarmpy.model.deploys import DeployResult, DeployTicket, StackDeploy
-from swarmpy.model.service import SourceRevision
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.deploys.deploy_report import describe_changes, describe_failure
+from swarmpy.model.deploys.deploy_run import MAX_SERVICES_PER_CALL, DeployPhase, DesiredService, StackObject
+from swarmpy.model.deploys.stack_deploy import DeployResult, DeployTicket, StackDeploy
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.workload.service import SourceRevision
 from swarmpy.rpc.convert import fill, from_proto, pack
 
 if TYPE_CHECKING:

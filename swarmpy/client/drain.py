@@ -14,12 +14,12 @@ from swarmpy.client.swarm_images import SwarmImages
 from swarmpy.client.tasks import Tasks
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.members import describe_wait
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.task_waits import find_waits
 from swarmpy.model.states import Availability
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import find_waits
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 POLL_INTERVAL_S: Final = 0.5
 STALL_TIMEOUT_S: Final = 600.0

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.model.run_once import restart_policy
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.run_once import restart_policy
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 
 EARLY_S: Final = 60.0
 """A task that exits within this time has failed to start.

@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.host_paths import PathLocations
+from swarmpy.model.storage.host_paths import PathLocations
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.host_paths_pb2_grpc import HostPathsAsyncStub  # exists only in the type stubs

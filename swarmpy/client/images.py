@@ -12,10 +12,10 @@ from swarmpy.client.call import Caller
 from swarmpy.client.containers import PullStep
 from swarmpy.errors import invalid
 from swarmpy.model.base import Model
-from swarmpy.model.image import ImageDetail as ImageDetail
-from swarmpy.model.image import ImageLayer, LocalImage
-from swarmpy.model.image import RegisteredImage as RegisteredImage
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.spec.image import ImageDetail as ImageDetail
+from swarmpy.model.spec.image import ImageLayer, LocalImage
+from swarmpy.model.spec.image import RegisteredImage as RegisteredImage
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

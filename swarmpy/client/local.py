@@ -9,8 +9,8 @@ from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import NodeDescription
-from swarmpy.model.node_info import NodeInfo
+from swarmpy.model.cluster.node import NodeDescription
+from swarmpy.model.cluster.node_info import NodeInfo
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.rpc.convert import fill, from_proto
 
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     # These import all kinds of objects, which `info` does not need.
     from swarmpy.client.results import Initialised, Joined, Recovered
-    from swarmpy.model.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import ClusterSpec
 
 CHANGE_TIMEOUT_S: Final = 60.0
 """The timeout of `unlock`, `reconnect` and `leave`, and of the wait for the node to restart."""

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.api.v1 import local_networks_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.network import Network, NetworkRow, NetworkSpec
+from swarmpy.model.networking.network import Network, NetworkRow, NetworkSpec
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

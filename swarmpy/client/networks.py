@@ -8,8 +8,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NetworkFilter
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

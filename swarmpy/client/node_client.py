@@ -12,8 +12,8 @@ import msgspec
 from swarmpy.client.call import Caller
 from swarmpy.client.transport import ClientTransport
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.host_paths import FoundPaths
-from swarmpy.model.ping import PathMeasurement
+from swarmpy.model.networking.ping import PathMeasurement
+from swarmpy.model.storage.host_paths import FoundPaths
 from swarmpy.rpc.status import NODE_KEY
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import NodeFilter
 from swarmpy.errors import invalid, precondition
-from swarmpy.model.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
+from swarmpy.model.cluster.node import AbsenceCause, DrainImpact, Node, NodeAbsence, NodeSpec
 from swarmpy.model.old_formats import node_absence
 from swarmpy.rpc.convert import fill, from_proto, unpack
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.api.v1 import operations_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.operation import Operation
+from swarmpy.model.reports.operation import Operation
 from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:

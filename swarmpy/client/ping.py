@@ -10,7 +10,7 @@ import msgspec
 
 from swarmpy.api.v1 import ping_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.ping import PingResult
+from swarmpy.model.networking.ping import PingResult
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.ping_pb2_grpc import PingAsyncStub  # exists only in the type stubs

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.model.base import Model
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.slot_id import SlotId
 from swarmpy.model.states import TaskState, enum_name
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.slot_id import SlotId
 
 OUTDATED: Final = "to be replaced"
 """The reason shown for a slot whose task has an outdated template."""

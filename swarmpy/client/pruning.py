@@ -6,8 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import Container
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.container import Container
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:

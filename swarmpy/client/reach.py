@@ -79,7 +79,7 @@ def describe_disk_problem(node: NodeInfo) -> str:
 
     The manager cannot report that itself, because it hangs or has stopped. The node's worker still responds.
     """
-    from swarmpy.model.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
+    from swarmpy.model.cluster.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
 
     faults = faults_for(node.description.program_faults, (ProgramUse.DISK,))
     if not faults or node.role is not NodeRole.MANAGER:

@@ -5,14 +5,14 @@ from __future__ import annotations
 import enum
 
 from swarmpy.model.base import Model
-from swarmpy.model.cluster import JoinTokens
-from swarmpy.model.config import Config
-from swarmpy.model.results import Change as Change
-from swarmpy.model.results import ClusterInfo as ClusterInfo
-from swarmpy.model.results import ConsensusMember as ConsensusMember
-from swarmpy.model.results import NodeInfo as NodeInfo
-from swarmpy.model.results import RootCertificate as RootCertificate
-from swarmpy.model.secret import Secret
+from swarmpy.model.cluster.cluster import JoinTokens
+from swarmpy.model.reports.results import Change as Change
+from swarmpy.model.reports.results import ClusterInfo as ClusterInfo
+from swarmpy.model.reports.results import ConsensusMember as ConsensusMember
+from swarmpy.model.reports.results import NodeInfo as NodeInfo
+from swarmpy.model.reports.results import RootCertificate as RootCertificate
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
 from swarmpy.model.states import NodeRole
 
 

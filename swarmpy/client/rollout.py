@@ -6,10 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from swarmpy.client.progress import Progress
-from swarmpy.model.rollout_progress import is_withheld
-from swarmpy.model.service import Service
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 @dataclass(frozen=True)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from swarmpy.model.rollout_progress import describe_rollout, failed_hook, rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.service import Service
+from swarmpy.model.workload.rollout_progress import describe_rollout, failed_hook, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.service import Service
 
 
 def rollout_lines(service: Service) -> tuple[str, ...]:

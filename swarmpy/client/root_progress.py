@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.clock import Clock
 from swarmpy.model.base import Model
-from swarmpy.model.rotation import nodes_needing_certificate, nodes_not_trusting_root
+from swarmpy.model.cluster.rotation import nodes_needing_certificate, nodes_not_trusting_root
 from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:

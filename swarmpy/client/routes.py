@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.model.route_status import CertificateStatus, RouteListing
+from swarmpy.model.networking.route_status import CertificateStatus, RouteListing
 from swarmpy.rpc.convert import unpack
 
 if TYPE_CHECKING:

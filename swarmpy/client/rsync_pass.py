@@ -9,8 +9,8 @@ from typing import Final, NoReturn, Protocol
 from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.errors import precondition
-from swarmpy.model.copy_check import CopyCheck
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.copy_check import CopyCheck
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 
 _FAR_FUTURE: Final = 2.0**32

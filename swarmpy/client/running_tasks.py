@@ -10,7 +10,7 @@ from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.base import Model
 from swarmpy.model.states import TaskState, enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 if TYPE_CHECKING:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.client.data_objects import DataObjects
 from swarmpy.client.results import UpdatedSecret
-from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
 
 
 class Secrets(DataObjects[SecretSpec, Secret, UpdatedSecret]):

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from swarmpy.errors import Problem
 from swarmpy.model.base import Model
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 
 
 class ServiceStatus(Model, frozen=True):

@@ -17,8 +17,8 @@ from swarmpy.client.services import Services
 from swarmpy.client.tasks import Tasks
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.service import Service
-from swarmpy.model.verdict import RECOVERY_WAIT_S
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.verdict import RECOVERY_WAIT_S
 from swarmpy.suppress import suppress_code
 from swarmpy.units import human_duration
 

@@ -15,11 +15,11 @@ from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
 from swarmpy.errors import Code, Problem, precondition
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.manual_scaling import check_manual_scaling
-from swarmpy.model.service import RegistryAuth, Service, SourceRevision
-from swarmpy.model.spec import ServiceSpec, with_replicas
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.service_spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.manual_scaling import check_manual_scaling
+from swarmpy.model.workload.service import RegistryAuth, Service, SourceRevision
 from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto, unpack
 
@@ -30,12 +30,12 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
-    from swarmpy.model.config import ConfigSpec
-    from swarmpy.model.history import HistoryEntry, StackRollbackStep
-    from swarmpy.model.network import NetworkSpec
-    from swarmpy.model.secret import SecretSpec
-    from swarmpy.model.unsaved_files import UnsavedDatabase
-    from swarmpy.model.verdict import NodeVerdict
+    from swarmpy.model.deploys.history import HistoryEntry, StackRollbackStep
+    from swarmpy.model.networking.network import NetworkSpec
+    from swarmpy.model.spec.config import ConfigSpec
+    from swarmpy.model.spec.secret import SecretSpec
+    from swarmpy.model.storage.unsaved_files import UnsavedDatabase
+    from swarmpy.model.workload.verdict import NodeVerdict
     from swarmpy.spec_diff.versions import VersionDiff
 
 EVERY_SERVICE: Final = ServiceFilter()
@@ -155,7 +155,7 @@ class Services:
 
     async def history(self, ref: str, *, timeout_s: float | None = None) -> tuple[HistoryEntry, ...]:
         """Return the kept versions of a service with their specs, starting with the current one."""
-        from swarmpy.model.history import HistoryEntry
+        from swarmpy.model.deploys.history import HistoryEntry
 
         response = await self._call(self._stub.GetServiceHistory, pb.GetServiceHistoryRequest(ref=ref), timeout_s)
         return tuple(from_proto(entry, HistoryEntry) for entry in response.entries)
@@ -187,7 +187,7 @@ class Services:
         Raises:
             SwarmError: FAILED_PRECONDITION if there is no such deploy, or a service cannot be restored.
         """
-        from swarmpy.model.history import StackRollbackStep
+        from swarmpy.model.deploys.history import StackRollbackStep
 
         request = pb.RollbackStackRequest(request_id=self._call.request_id(), stack=stack, force=force)
         response = await self._call(self._stub.RollbackStack, request, timeout_s)
@@ -409,14 +409,14 @@ class Services:
 
     async def unsaved_databases(self, stack: str) -> Sequence[UnsavedDatabase]:
         """Return the unacknowledged databases that a stack's tasks have written outside any volume (at most 1,000)."""
-        from swarmpy.model.unsaved_files import UnsavedDatabase
+        from swarmpy.model.storage.unsaved_files import UnsavedDatabase
 
         response = await self._call(self._stub.ListUnsavedDatabases, pb.ListUnsavedDatabasesRequest(stack=stack))
         return [from_proto(database, UnsavedDatabase) for database in response.databases]
 
     async def explain(self, ref: str) -> tuple[NodeVerdict, ...]:
         """Return the scheduler's evaluation of each node for the service's next task."""
-        from swarmpy.model.verdict import NodeVerdict
+        from swarmpy.model.workload.verdict import NodeVerdict
 
         response = await self._call(self._stub.ExplainService, pb.ExplainServiceRequest(ref=ref))
         return tuple(from_proto(node, NodeVerdict) for node in response.nodes)

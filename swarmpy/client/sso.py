@@ -9,8 +9,8 @@ from urllib.parse import quote, urlencode
 from swarmpy.api.v1 import sso_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.users import CreatedToken
-from swarmpy.model.access import Token
-from swarmpy.model.sso import Issuer, IssuerSpec
+from swarmpy.model.access.sso import Issuer, IssuerSpec
+from swarmpy.model.access.users import Token
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security import pkce
 from swarmpy.security.user_tokens import UserToken, new_user_token

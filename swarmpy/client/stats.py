@@ -10,7 +10,7 @@ import msgspec
 from swarmpy.api.v1 import stats_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import invalid
-from swarmpy.model.stats import HISTORY_S, NodeStats, ServiceStats, StatsPoint, TaskStats
+from swarmpy.model.reports.stats import HISTORY_S, NodeStats, ServiceStats, StatsPoint, TaskStats
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.stats_pb2_grpc import StatsAsyncStub  # exists only in the type stubs

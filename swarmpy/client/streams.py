@@ -10,14 +10,14 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.results import Change, Changes, ObjectKind
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, invalid, not_found
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
 from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto
 

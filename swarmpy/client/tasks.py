@@ -9,8 +9,8 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import TaskFilter
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto, unpack
 
 if TYPE_CHECKING:

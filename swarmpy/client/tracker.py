@@ -15,15 +15,18 @@ from swarmpy.client.progress import INITIALIZING, OUTDATED, Progress, SlotProgre
 from swarmpy.client.results import Change
 from swarmpy.client.rollout import Rollout, is_stopping
 from swarmpy.client.rollout_reports import hook_output, rollback_message, rollout_lines
-from swarmpy.model.desired_slots import desired_node_ids
-from swarmpy.model.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
-from swarmpy.model.host_programs import describe_faults
-from swarmpy.model.members import describe_wait
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.host_programs import describe_faults
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.required_capabilities import blocking_faults
-from swarmpy.model.retries import describe_given_up, is_retried
-from swarmpy.model.rollout_progress import (
+from swarmpy.model.placement.desired_slots import desired_node_ids
+from swarmpy.model.placement.required_capabilities import blocking_faults
+from swarmpy.model.reports.task_waits import find_waits
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.states import RestartCondition, TaskState, UpdateState
+from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.retries import describe_given_up, is_retried
+from swarmpy.model.workload.rollout_progress import (
     awaited_action,
     awaits_hook,
     awaits_verdict,
@@ -33,16 +36,13 @@ from swarmpy.model.rollout_progress import (
     requested_action,
     rollout_stage,
 )
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.run_once import has_finished_a_batch, restart_policy
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.states import RestartCondition, TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import find_waits
-from swarmpy.model.template import lasting_template, target_ports, task_template
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.workload.run_once import has_finished_a_batch, restart_policy
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import lasting_template, target_ports, task_template
+from swarmpy.model.workload.verdict import VerdictState
 
 _ROLLED_BACK: Final = frozenset(
     {UpdateState.ROLLBACK_STARTED, UpdateState.ROLLBACK_PAUSED, UpdateState.ROLLBACK_COMPLETED}

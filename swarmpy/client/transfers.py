@@ -11,7 +11,7 @@ from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.ids import new_id
-from swarmpy.model.volume_transfer import TransferPlan, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.api.v1 import upgrades_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.model.node import Node
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
 from swarmpy.rpc.convert import fill, from_proto
 
 if TYPE_CHECKING:

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 from swarmpy.api.v1 import access_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.access import CallerIdentity, Grant, Token, User
+from swarmpy.model.access.users import CallerIdentity, Grant, Token, User
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_tokens import new_user_token
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.rpc.convert import fill
 
 if TYPE_CHECKING:

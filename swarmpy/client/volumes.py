@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import volumes_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.storage.volume import LocalVolume
 from swarmpy.rpc.convert import from_proto
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from swarmpy.client.results import Changes, ObjectKind
 from swarmpy.client.selection import TaskFilter
 from swarmpy.client.service_wait import Watches, changes_or_raise, read_into_queue
 from swarmpy.errors import Code
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.suppress import suppress_code
 
 

@@ -9,7 +9,7 @@ from itertools import groupby
 from typing import Final
 
 from swarmpy.dashboard import formatting
-from swarmpy.model.stats import StatsPoint
+from swarmpy.model.reports.stats import StatsPoint
 
 WIDTH: Final = 600
 HEIGHT: Final = 100

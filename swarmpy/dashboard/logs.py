@@ -18,7 +18,7 @@ from swarmpy.dashboard.ansi import Span, mark, parse_spans
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.errors import invalid
-from swarmpy.model.pattern import parse_pattern
+from swarmpy.model.spec.pattern import parse_pattern
 
 BACKLOG_LINES: Final = 2000
 EARLIER_LINES: Final = 500

@@ -6,14 +6,14 @@ from collections.abc import Collection, Iterable
 from typing import Any
 
 from swarmpy.client.results import Change
-from swarmpy.model.config import Config
-from swarmpy.model.helper_services import is_helper
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
-from swarmpy.model.task_counts import TaskCounts, count_tasks
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network
+from swarmpy.model.reports.task_counts import TaskCounts, count_tasks
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 class ClusterMirror:

@@ -15,7 +15,7 @@ from swarmpy.cli.service.flags import UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, RestartCondition, Runtime, UpdateOrder, enum_name
 from swarmpy.stack.files.dotenv import parse_value, split_entries
 from swarmpy.stack.files.limits import YamlExpansionBudget

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarmpy.dashboard.formatting import number, size
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.units import format_duration, format_percentage
 

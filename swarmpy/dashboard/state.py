@@ -12,7 +12,7 @@ from swarmpy.client import Change, Client, Code, Consensus, ObjectKind, SwarmErr
 from swarmpy.clock import Clock
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.queries import QueryCache
-from swarmpy.model.access import LOCAL_USER, CallerIdentity, Grant, Role
+from swarmpy.model.access.users import LOCAL_USER, CallerIdentity, Grant, Role
 
 RETRY_PAUSE_S: Final = 0.5
 PROBE_INTERVAL_S: Final = 1.0

@@ -7,18 +7,18 @@ from collections.abc import Collection, Iterable
 from typing import Final, NamedTuple
 
 from swarmpy.dashboard.mirror import ClusterMirror
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
-from swarmpy.model.history import HistoryEntry, VersionOutcome
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.job import Run
-from swarmpy.model.node import Node
-from swarmpy.model.rollout_progress import awaited_action, awaits_promotion, rollout_stage
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.reports.task_waits import find_waits
 from swarmpy.model.states import Availability, RunState, TaskState, UpdateState, enum_name
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import find_waits
+from swarmpy.model.workload.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.rollout_progress import awaited_action, awaits_promotion, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 

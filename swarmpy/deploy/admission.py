@@ -15,9 +15,9 @@ from swarmpy.deploy.images import has_placeholder
 from swarmpy.deploy.networks import with_network_ids
 from swarmpy.deploy.preparation import resolve_images
 from swarmpy.errors import InvalidSpecError, Problem
-from swarmpy.model.access import NO_QUOTA, Role, is_granted
-from swarmpy.model.quota import quota_on
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.access.users import NO_QUOTA, Role, is_granted
+from swarmpy.model.deploys.quota import quota_on
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.networks import StackNetwork
 from swarmpy.stack.order import StackService
@@ -28,12 +28,12 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.access import Quota
-    from swarmpy.model.config import ConfigSpec
-    from swarmpy.model.network import NetworkSpec
-    from swarmpy.model.secret import SecretSpec
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.access.users import Quota
+    from swarmpy.model.networking.network import NetworkSpec
+    from swarmpy.model.spec.config import ConfigSpec
+    from swarmpy.model.spec.secret import SecretSpec
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.diagnostics import StackDiagnostic

@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from swarmpy.client import SecretFilter
 from swarmpy.deploy.changes import PlannedChange
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model.payloads import ARCHIVE_LABEL, payload_id
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL, payload_id
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.stack.plan import DeployAction
 from swarmpy.stack.warning_format import join_words
 from swarmpy.units import human_bytes
@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.secret import Secret
+    from swarmpy.model.spec.secret import Secret
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.diagnostics import StackDiagnostics
 

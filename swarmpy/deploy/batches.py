@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from swarmpy.model.config import MAX_CONFIG_BYTES
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES
 
 if TYPE_CHECKING:
     from swarmpy.stack.configs_secrets import StackConfigOrSecret

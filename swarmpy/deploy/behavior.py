@@ -10,11 +10,11 @@ import msgspec
 from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.payloads import writable_archives
-from swarmpy.model.service import Service
-from swarmpy.model.shared_volumes import GROUP_LABEL, listed_in
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, listed_in
+from swarmpy.model.spec.payloads import writable_archives
+from swarmpy.model.storage.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, StackDirectories, describe_service
 from swarmpy.stack.plan import DeployAction, DeployStep
 
@@ -23,9 +23,9 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.node import Node
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.spec.service_spec import ServiceSpec
 
 
 def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[ServiceBehavior]) -> None:

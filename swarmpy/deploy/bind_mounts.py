@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
     from swarmpy.shipping.project_volumes import ProjectVolumePlan
     from swarmpy.stack.order import StackService
 

@@ -18,8 +18,8 @@ from swarmpy.deploy.uploads import (
     uploaded_line,
 )
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.engines import database_base
-from swarmpy.model.swarm_image import ImageBlob, image_name, repository
+from swarmpy.model.spec.swarm_image import ImageBlob, image_name, repository
+from swarmpy.model.storage.engines import database_base
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
 from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage, pack_images
 from swarmpy.shipping.copied_secrets import find_copies
@@ -33,8 +33,8 @@ from swarmpy.units import human_bytes
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.node import Node
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.spec.service_spec import ServiceSpec
 
 _KEPT_OUTPUT_CHARACTERS: Final = 16_000
 _NOTHING_CHANGED: Final = "No service was changed."

@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.service import Service
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.order import StackService
 
 

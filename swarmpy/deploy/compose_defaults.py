@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING
 
 from swarmpy.deploy.preparation import resolve_images
 from swarmpy.model.old_formats import keep_legacy_volumes
-from swarmpy.model.service import Service
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.compose_defaults import with_restart_default
 
 if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.stack.convert import ConvertedStack
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 
 if TYPE_CHECKING:
     from swarmpy.deploy.listener import MessageListener

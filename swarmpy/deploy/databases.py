@@ -7,12 +7,12 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
-from swarmpy.model.engines import DATABASE_LABEL, official_postgres_base
-from swarmpy.model.image_volumes import engine_volumes, inherited_paths, with_image_volumes
-from swarmpy.model.mounts import normalize_path
 from swarmpy.model.states import UpdateOrder
-from swarmpy.model.template import lasting_template
+from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
+from swarmpy.model.storage.engines import DATABASE_LABEL, official_postgres_base
+from swarmpy.model.storage.image_volumes import engine_volumes, inherited_paths, with_image_volumes
+from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.workload.template import lasting_template
 from swarmpy.shipping.bind_mounts import abbreviate
 from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
@@ -22,9 +22,9 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
-    from swarmpy.model.unsaved_files import UnsavedDatabase
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.storage.unsaved_files import UnsavedDatabase
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.diagnostics import StackDiagnostic
     from swarmpy.stack.order import StackService
 

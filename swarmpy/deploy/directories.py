@@ -7,9 +7,9 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.model.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
-from swarmpy.model.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
+from swarmpy.model.placement.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
 from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.shipping.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts, eligible_nodes
 
@@ -17,9 +17,9 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.host_paths import PathLocations
-    from swarmpy.model.node import Node
-    from swarmpy.model.service import Service
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.storage.host_paths import PathLocations
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.order import StackService
 
 

@@ -6,18 +6,24 @@ from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.state import task_nodes
-from swarmpy.model import colocation
-from swarmpy.model.mounts import is_single_replica
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL, can_run_on, listed_in, sharing_services
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import (
+    GROUP_LABEL,
+    START_NODES_LABEL,
+    can_run_on,
+    listed_in,
+    sharing_services,
+)
 from swarmpy.model.states import NodeRole
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.stack.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
 from swarmpy.stack.discovery_advice import discovery_problem
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.node import Node
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.diagnostics import StackDiagnostics
     from swarmpy.stack.order import StackService
 

@@ -17,14 +17,14 @@ from swarmpy.deploy.rollout.status import format_count, one_off_hint
 from swarmpy.deploy.rollout.urls import find_urls
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import SwarmError
-from swarmpy.model.deploy_report import describe_changes, describe_failure
+from swarmpy.model.deploys.deploy_report import describe_changes, describe_failure
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.rollout import Rollout
     from swarmpy.deploy.console import Console
-    from swarmpy.model.deploys import StackDeploy
-    from swarmpy.model.service import Service
+    from swarmpy.model.deploys.stack_deploy import StackDeploy
+    from swarmpy.model.workload.service import Service
 
 _MAX_LINE_LENGTH: Final = 150
 

@@ -16,10 +16,10 @@ from swarmpy.deploy.rollout.group import report_converged
 from swarmpy.deploy.rollout.status import unserved_ports_problem
 from swarmpy.deploy.rollout.watcher import RolloutWatcher
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.deploy_report import group_changes
-from swarmpy.model.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
-from swarmpy.model.deploys import DeployResult, StackDeploy, superseded_message
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.deploys.deploy_report import group_changes
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy, superseded_message
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import RestartCondition
 from swarmpy.stack.warning_format import join_words
 

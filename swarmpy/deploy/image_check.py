@@ -15,7 +15,7 @@ from swarmpy.stack.refusals import locate
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.diagnostics import StackDiagnostic
 

@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.deploy.credentials import find_auth
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.image import RegisteredImage
-from swarmpy.model.service import RegistryAuth
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.image import RegisteredImage
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.parsing.images import without_digest
 from swarmpy.reasons import Reason
 

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.spec import IMAGE_LABEL
-from swarmpy.model.swarm_image import is_swarm_image, repository
+from swarmpy.model.spec.service_spec import IMAGE_LABEL
+from swarmpy.model.spec.swarm_image import is_swarm_image, repository
+from swarmpy.model.storage.engines import DATABASE_LABEL
 from swarmpy.shipping.git import read_revision
 from swarmpy.stack.configs_secrets import SECRET
 from swarmpy.stack.files.paths import is_remote_context
@@ -21,8 +21,8 @@ from swarmpy.stack.warning_format import join_words
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.service import SourceRevision
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import SourceRevision
     from swarmpy.stack.builds import StackImage
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService

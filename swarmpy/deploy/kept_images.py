@@ -10,11 +10,11 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.engines import is_official
-from swarmpy.model.issues import Condition
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.spec import IMAGE_LABEL
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.service_spec import IMAGE_LABEL
+from swarmpy.model.spec.swarm_image import is_swarm_image
+from swarmpy.model.storage.engines import is_official
+from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.registry.reference import is_from_tag, parse_reference
 from swarmpy.spec_diff.diff import replaces_tasks
 from swarmpy.stack.plan import DeployAction, DeployStep
@@ -26,8 +26,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
 

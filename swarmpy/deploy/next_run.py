@@ -6,8 +6,8 @@ from datetime import datetime
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.schedule import load_timezone
-from swarmpy.model.spec import Schedule, ServiceSpec
+from swarmpy.model.spec.schedule import load_timezone
+from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 
 _UTC_NAMES: Final = ("", "UTC", "UTC0", "GMT", "GMT0", "Universal")
 

@@ -7,8 +7,8 @@ from collections.abc import Collection
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Role, is_granted
-from swarmpy.model.node import Capability
+from swarmpy.model.access.users import Role, is_granted
+from swarmpy.model.cluster.node import Capability
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -11,14 +11,14 @@ from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolv
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
 from swarmpy.stack.vanished_images import can_vanish
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 _MAX_LOOKUPS: Final = 8
 

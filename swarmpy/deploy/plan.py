@@ -36,8 +36,8 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.network import Network
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.networking.network import Network
+    from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.stack.behavior import ServiceBehavior
     from swarmpy.stack.convert import ConvertedStack
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.required_capabilities import needed_permissions
+from swarmpy.model.placement.required_capabilities import needed_permissions
+from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.permissions import drop_forbidden_privileges
 from swarmpy.stack.plan import DeployAction, DeployStep
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.order import StackService
 
 

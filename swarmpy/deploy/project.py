@@ -17,7 +17,7 @@ from swarmpy.stack.files.load import LoadedStack, load, project_directory
 
 if TYPE_CHECKING:
     from swarmpy.deploy.listener import DeployListener, MessageListener
-    from swarmpy.model.service import SourceRevision
+    from swarmpy.model.workload.service import SourceRevision
 
 DEFAULT_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yml", "docker-compose.yaml")
 """The names that Compose looks for, in its order."""

@@ -16,13 +16,13 @@ from swarmpy.deploy.listener import DeployListener
 from swarmpy.deploy.project import convert_project
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.adoption import SurveyQuery
+from swarmpy.model.deploys.adoption import SurveyQuery
 from swarmpy.model.states import MountType
 from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.files.load import LoadedStack
 

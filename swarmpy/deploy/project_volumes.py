@@ -26,11 +26,11 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
-from swarmpy.model.adoption import Survey, SurveyQuery
-from swarmpy.model.host_paths import PathLocations
-from swarmpy.model.payloads import ARCHIVE_LABEL, archives, writable_archives
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.deploys.adoption import Survey, SurveyQuery
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL, archives, writable_archives
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec
+from swarmpy.model.storage.host_paths import PathLocations
+from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.shipping.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts
 from swarmpy.shipping.project_files import Project, find_content, printable
 from swarmpy.shipping.project_volumes import ProjectVolume, ProjectVolumePlan, looks_like_file, path_below
@@ -38,8 +38,8 @@ from swarmpy.shipping.project_volumes import ProjectVolume, ProjectVolumePlan, l
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.node import Node
-    from swarmpy.model.service import Service
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.workload.service import Service
 
 
 async def plan_project_volumes(

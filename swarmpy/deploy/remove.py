@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.console import Console
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.network import Network
-    from swarmpy.model.service import Service
+    from swarmpy.model.networking.network import Network
+    from swarmpy.model.workload.service import Service
 
 
 async def remove_stacks(

@@ -10,7 +10,7 @@ from swarmpy.deploy.next_run import describe_next_run, timezone_note
 from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
 from swarmpy.deploy.rollout.status import format_seconds
 from swarmpy.deploy.rollout.urls import find_urls, route_warnings
-from swarmpy.model.schedule import next_run_after
+from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.shipping.git import SUBJECT, read_commit_field
 from swarmpy.stack.warning_format import join_words
 
@@ -19,8 +19,8 @@ if TYPE_CHECKING:
     from swarmpy.client.progress import Progress
     from swarmpy.deploy.listener import DeployListener, MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import Service
 
 _MAX_URLS: Final = 3
 

@@ -24,8 +24,8 @@ from swarmpy.stack.selection import select_services
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.deploys import DeployTicket
-    from swarmpy.model.service import SourceRevision
+    from swarmpy.model.deploys.stack_deploy import DeployTicket
+    from swarmpy.model.workload.service import SourceRevision
     from swarmpy.stack.builds import StackImage
     from swarmpy.stack.configs_secrets import StackConfigOrSecret
     from swarmpy.stack.convert import ConvertedStack

@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.node import Node
-    from swarmpy.model.service import Service
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.diagnostics import StackDiagnostic
     from swarmpy.stack.order import StackService
 

@@ -11,9 +11,15 @@ from typing import Final, NamedTuple
 
 from swarmpy import units
 from swarmpy.errors import not_found
-from swarmpy.model.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, describe_offset
-from swarmpy.model.route import EdgeSpec, TlsMode
-from swarmpy.model.route_status import CertificateState, CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+from swarmpy.model.cluster.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, describe_offset
+from swarmpy.model.networking.route import EdgeSpec, TlsMode
+from swarmpy.model.networking.route_status import (
+    CertificateState,
+    CertificateStatus,
+    EdgeNodeStatus,
+    RouteListing,
+    RouteStatus,
+)
 
 _PROXY_CANNOT_CONNECT: Final = (521, 522, 523)
 _PROXY_REFUSES_TLS: Final = (525, 526)

@@ -22,8 +22,8 @@ from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_
 from swarmpy.deploy.rollout.urls import await_released_ports
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.errors import SwarmError
-from swarmpy.model.deploy_run import DesiredService, StackObject
-from swarmpy.model.run_once import runs_once
+from swarmpy.model.deploys.deploy_run import DesiredService, StackObject
+from swarmpy.model.workload.run_once import runs_once
 from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
 from swarmpy.stack.named_hosts import with_named_hosts
 from swarmpy.stack.order import all_dependencies
@@ -33,9 +33,9 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.deploys import DeployTicket, StackDeploy
-    from swarmpy.model.service import Service
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.deploys.stack_deploy import DeployTicket, StackDeploy
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
 

@@ -18,7 +18,7 @@ from typing import IO, TYPE_CHECKING, Final
 
 from swarmpy.deploy.console import Console, format_effects
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.secret import MAX_SECRET_BYTES
+from swarmpy.model.spec.secret import MAX_SECRET_BYTES
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.files.paths import COMMAND_KEY
 

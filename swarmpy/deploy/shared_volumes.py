@@ -10,9 +10,8 @@ import msgspec
 
 from swarmpy.client import TaskFilter
 from swarmpy.deploy.state import task_nodes
-from swarmpy.model import colocation
-from swarmpy.model.mounts import local_mounts
-from swarmpy.model.shared_volumes import (
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     peak_tasks,
     shareable_mounts,
@@ -21,14 +20,15 @@ from swarmpy.model.shared_volumes import (
     stays_spread,
     total_reservations,
 )
-from swarmpy.model.spec import NO_RESOURCES, Resources, ServiceSpec
+from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
+from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.stack.shared_volumes import GroupReview, global_readers
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
-    from swarmpy.model.shared_volumes import SharingServices
+    from swarmpy.model.placement.shared_volumes import SharingServices
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.diagnostics import StackDiagnostics
     from swarmpy.stack.order import StackService

@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.client import ServiceFilter, TaskFilter
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import ServiceSpec
-    from swarmpy.model.task import Task
+    from swarmpy.model.spec.service_spec import ServiceSpec
+    from swarmpy.model.workload.service import Service
+    from swarmpy.model.workload.task import Task
 
 
 async def list_stack_services(client: Client, name: str) -> list[Service]:

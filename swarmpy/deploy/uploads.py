@@ -16,7 +16,7 @@ from swarmpy.build.program import OutputCallback, Program
 from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.credentials import find_auth
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.access import Role, is_granted
+from swarmpy.model.access.users import Role, is_granted
 from swarmpy.shipping.buildah import BuildahBuilder
 from swarmpy.shipping.builders import Builder
 from swarmpy.shipping.docker import DockerBuilder

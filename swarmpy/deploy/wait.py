@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.report import DeployOrigin, conclude
 from swarmpy.errors import not_found, precondition
-from swarmpy.model.deploys import DeployResult
+from swarmpy.model.deploys.stack_deploy import DeployResult
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

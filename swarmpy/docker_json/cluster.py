@@ -12,9 +12,9 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 from swarmpy.errors import not_supported
-from swarmpy.model.cluster import DEFAULT_ADDR_POOL, Cluster, ClusterSpec
-from swarmpy.model.node import NodeSecurity
-from swarmpy.model.results import RootCertificate
+from swarmpy.model.cluster.cluster import DEFAULT_ADDR_POOL, Cluster, ClusterSpec
+from swarmpy.model.cluster.node import NodeSecurity
+from swarmpy.model.reports.results import RootCertificate
 from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 _FIXED_RAFT_SETTINGS: Final = {"LogEntriesForSlowFollowers": 500, "ElectionTick": 10, "HeartbeatTick": 1}

@@ -10,8 +10,8 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import invalid
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 _NON_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]")

@@ -9,7 +9,7 @@ from swarmpy.docker_json.container_network import network_settings
 from swarmpy.docker_json.container_summary import mount_documents, size_document
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
-from swarmpy.model.container import ACTIVE_STATUSES, Container, ContainerState, ContainerStatus, HealthState
+from swarmpy.model.spec.container import ACTIVE_STATUSES, Container, ContainerState, ContainerStatus, HealthState
 from swarmpy.model.states import enum_name
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 

@@ -25,11 +25,11 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.docker_json.limits_request import limits_document
 from swarmpy.docker_json.mount_request import parse_mount_entry
 from swarmpy.docker_json.shared_memory import SHAREABLE
-from swarmpy.model.container import Container, HostConfig, RestartKind
-from swarmpy.model.kernel import DOMAIN_NAME
-from swarmpy.model.network import CONTAINER
-from swarmpy.model.node import RUNC
-from swarmpy.model.spec import Healthcheck, Mount
+from swarmpy.model.cluster.node import RUNC
+from swarmpy.model.networking.network import CONTAINER
+from swarmpy.model.spec.container import Container, HostConfig, RestartKind
+from swarmpy.model.spec.kernel import DOMAIN_NAME
+from swarmpy.model.spec.service_spec import Healthcheck, Mount
 from swarmpy.model.states import MountType, enum_name
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 

@@ -14,10 +14,10 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.docker_json.network_request import attachment_warnings, parse_links
-from swarmpy.model.container import Container, ContainerNetwork, ContainerStatus, PortBinding
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.network import BRIDGE, CONTAINER, PREDEFINED, derive_mac_address
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.network import BRIDGE, CONTAINER, PREDEFINED, derive_mac_address
+from swarmpy.model.spec.container import Container, ContainerNetwork, ContainerStatus, PortBinding
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.ports import parse_port_range
 from swarmpy.template.optional_fields import FreeFormMapping

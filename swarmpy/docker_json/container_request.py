@@ -16,12 +16,12 @@ from swarmpy.docker_json.mount_request import parse_request_mounts
 from swarmpy.docker_json.network_request import attachment_warnings, parse_endpoint_settings, parse_links
 from swarmpy.docker_json.shared_memory import SHAREABLE, SHM
 from swarmpy.errors import invalid
-from swarmpy.model import network
-from swarmpy.model.container import ContainerConfig, HostConfig, PortBinding, RestartRule
-from swarmpy.model.kernel import DOMAIN_NAME
 from swarmpy.model.logs.log_options import drop_ignored_options
-from swarmpy.model.network import CONTAINER
-from swarmpy.model.spec import (
+from swarmpy.model.networking import network
+from swarmpy.model.networking.network import CONTAINER
+from swarmpy.model.spec.container import ContainerConfig, HostConfig, PortBinding, RestartRule
+from swarmpy.model.spec.kernel import DOMAIN_NAME
+from swarmpy.model.spec.service_spec import (
     SHM_BYTES,
     ContainerSpec,
     DeviceMapping,

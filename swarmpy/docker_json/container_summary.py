@@ -11,10 +11,10 @@ from swarmpy.docker_json.container_network import network_documents, network_mod
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.shared_memory import SHM, shares_memory
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.model.container import Container, ContainerState, ContainerStatus, HealthState
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.container import Container, ContainerState, ContainerStatus, HealthState
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, enum_name
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 

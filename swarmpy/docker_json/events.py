@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.labels import has_labels, parse_label_filters
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.object_events import object_event
-from swarmpy.model.results import Change
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.reports.object_events import object_event
+from swarmpy.model.reports.results import Change
+from swarmpy.model.spec.labels import has_labels, parse_label_filters
+from swarmpy.model.workload.service import Service
 from swarmpy.parsing.images import without_tag
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 

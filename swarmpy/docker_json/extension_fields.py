@@ -15,12 +15,19 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE, Document
 from swarmpy.docker_json.privileges import merge_privileges, privileges_document
 from swarmpy.model.allowlist.changes import with_fields
-from swarmpy.model.endpoints import AppProtocol, Transport
-from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, FileReference, OmittedSettings, PortSpec, ServiceSpec, UpdateConfig
-from swarmpy.model.spec_fields import fields_by_path, fields_of
+from swarmpy.model.networking.endpoints import AppProtocol, Transport
+from swarmpy.model.spec.fields import fields_by_path, fields_of
+from swarmpy.model.spec.service_spec import (
+    EndpointSpec,
+    FileReference,
+    OmittedSettings,
+    PortSpec,
+    ServiceSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import enum_name
-from swarmpy.model.update_defaults import omitted_paths
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.update_defaults import omitted_paths
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.registry.reference import is_same_reference
 

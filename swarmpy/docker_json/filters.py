@@ -13,10 +13,10 @@ from swarmpy.docker_json.container_network import exposed_ports, has_port, is_on
 from swarmpy.docker_json.container_summary import container_labels
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import invalid
-from swarmpy.model.container import Container, ContainerStatus, HealthState
-from swarmpy.model.pattern import parse_pattern
+from swarmpy.model.spec.container import Container, ContainerStatus, HealthState
+from swarmpy.model.spec.pattern import parse_pattern
 from swarmpy.model.states import enum_name
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.images import without_digest
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import invalid
-from swarmpy.model.spec import HEALTHCHECK_TYPES, Healthcheck
+from swarmpy.model.spec.service_spec import HEALTHCHECK_TYPES, Healthcheck
 
 _MIN_DURATION_S: Final = 0.001
 

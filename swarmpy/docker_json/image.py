@@ -13,7 +13,7 @@ import msgspec
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp_or_zero
 from swarmpy.errors import invalid, not_found
-from swarmpy.model.image import NAMELESS, ImageDetail, LocalImage, RegisteredImage
+from swarmpy.model.spec.image import NAMELESS, ImageDetail, LocalImage, RegisteredImage
 from swarmpy.parsing.images import with_tag
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 

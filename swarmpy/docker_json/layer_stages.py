@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy.model.image import PullStep
+from swarmpy.model.spec.image import PullStep
 
 PULL_LABELS: Final[Mapping[str, str]] = MappingProxyType(
     {

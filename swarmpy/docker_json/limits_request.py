@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import invalid
 from swarmpy.linux.cgroup_support import DESCRIPTIONS, RESERVATION
-from swarmpy.model.container import ContainerConfig, HostConfig
-from swarmpy.model.spec import Resources
+from swarmpy.model.spec.container import ContainerConfig, HostConfig
+from swarmpy.model.spec.service_spec import Resources
 
 _INT_FIELDS: Final = {
     "CpuShares": "cpu_shares",

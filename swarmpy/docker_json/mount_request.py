@@ -13,9 +13,9 @@ from msgspec.structs import replace
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import RECURSIVE_BIND_FLAGS
 from swarmpy.errors import invalid
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.parsing.mounts import parse_tmpfs, parse_volume, with_driver
 

@@ -12,8 +12,8 @@ from swarmpy.docker_json.fragments import Document, to_cidr
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp
 from swarmpy.ids import short_id
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import (
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import (
     BRIDGE,
     HOST,
     NONE,
@@ -24,11 +24,11 @@ from swarmpy.model.network import (
     NetworkRow,
     NetworkSpec,
 )
-from swarmpy.model.node import Node
 from swarmpy.model.old_formats import ipv6_choice
-from swarmpy.model.service import Service
 from swarmpy.model.states import NetworkDriver, TaskState, enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.parsing.ports import protocol_name
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument, sorted_by_key
 

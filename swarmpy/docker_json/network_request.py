@@ -10,7 +10,7 @@ from typing import Final
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import Code, SwarmError, invalid, not_supported
-from swarmpy.model.network import (
+from swarmpy.model.networking.network import (
     ENCRYPTED,
     FALSE_VALUES,
     IPV6_ON_LAN_IGNORED,
@@ -18,7 +18,7 @@ from swarmpy.model.network import (
     NetworkSpec,
     drop_docker_options,
 )
-from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
+from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, enum_name
 from swarmpy.template.optional_fields import OmitEmptyDocument
 

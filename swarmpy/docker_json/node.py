@@ -8,8 +8,7 @@ from typing import Final
 from swarmpy.docker_json.cluster import node_tls
 from swarmpy.docker_json.fragments import Document, generic_rows, resources_document
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.mesh import MeshReport
-from swarmpy.model.node import (
+from swarmpy.model.cluster.node import (
     RESOURCE_PREFIX,
     RUNC,
     RUNTIME_PREFIX,
@@ -18,9 +17,10 @@ from swarmpy.model.node import (
     NodeDescription,
     NodeMesh,
 )
-from swarmpy.model.results import ConsensusMember, RootCertificate
+from swarmpy.model.networking.mesh import MeshReport
+from swarmpy.model.reports.results import ConsensusMember, RootCertificate
 from swarmpy.model.states import enum_name
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
 from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 DRIVERS: Final[Mapping[str, tuple[str, ...]]] = {

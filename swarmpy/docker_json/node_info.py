@@ -13,9 +13,9 @@ from swarmpy.docker_json.identifiers import storage_driver
 from swarmpy.docker_json.node import DRIVERS, generic_resources, runtimes, volume_drivers
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp_or_zero
 from swarmpy.linux.host_info import HostInfo
-from swarmpy.model.container import Container, ContainerStatus
-from swarmpy.model.node import RUNC, Node
-from swarmpy.model.results import ClusterInfo, NodeInfo
+from swarmpy.model.cluster.node import RUNC, Node
+from swarmpy.model.reports.results import ClusterInfo, NodeInfo
+from swarmpy.model.spec.container import Container, ContainerStatus
 from swarmpy.model.states import NodeRole
 from swarmpy.registry.reference import LEGACY_ADDRESS
 from swarmpy.template.optional_fields import FreeFormMapping

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document
 from swarmpy.errors import invalid
-from swarmpy.model.seccomp import UNCONFINED
-from swarmpy.model.spec import DEFAULT_ISOLATION, Isolation
+from swarmpy.model.spec.seccomp import UNCONFINED
+from swarmpy.model.spec.service_spec import DEFAULT_ISOLATION, Isolation
 from swarmpy.template.optional_fields import OmitEmptyDocument
 
 _DEFAULT, _CUSTOM, _DISABLED = "default", "custom", "disabled"

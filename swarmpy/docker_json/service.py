@@ -28,12 +28,9 @@ from swarmpy.docker_json.service_extensions import (
     route_document,
 )
 from swarmpy.docker_json.timestamps import format_timestamp, format_timestamp_or_zero
-from swarmpy.model.job import Run
-from swarmpy.model.members import describe_wait
-from swarmpy.model.payloads import split_payload_id
-from swarmpy.model.rollout_progress import awaits_promotion, describe_rollout
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.spec.fields import defaults, fields_of
+from swarmpy.model.spec.payloads import split_payload_id
+from swarmpy.model.spec.service_spec import (
     DEFAULT_ISOLATION,
     ContainerSpec,
     FileReference,
@@ -42,8 +39,11 @@ from swarmpy.model.spec import (
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.spec_fields import defaults, fields_of
 from swarmpy.model.states import ModeKind, Runtime, UpdateState, enum_name
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.rollout_progress import awaits_promotion, describe_rollout
+from swarmpy.model.workload.service import Service
 from swarmpy.template.optional_fields import OmitEmptyDocument, TruthyEmptyObject, sorted_by_key
 
 _NO_SUBNETS: Final[Mapping[str, str]] = MappingProxyType({})

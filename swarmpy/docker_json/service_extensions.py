@@ -5,15 +5,15 @@ from __future__ import annotations
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.rollout import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
-from swarmpy.model.rollout_progress import promotion_time, rollout_stage, stable_version
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.rollout import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.rollout_progress import promotion_time, rollout_stage, stable_version
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.service import Service
 from swarmpy.parsing.backup import parse_mode
 from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_scheme, parse_tls
 from swarmpy.template.optional_fields import OmitEmptyDocument

@@ -25,8 +25,8 @@ from swarmpy.docker_json.service_extensions import (
 )
 from swarmpy.docker_json.spec_adjustments import adjust_spec
 from swarmpy.errors import invalid
-from swarmpy.model.constraints import normalize_preference
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.constraints import normalize_preference
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     FileReference,

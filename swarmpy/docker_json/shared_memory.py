@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.docker_json.fields import JsonObject
-from swarmpy.model.network import CONTAINER
+from swarmpy.model.networking.network import CONTAINER
 
 SHAREABLE: Final = "shareable"
 SHM: Final = "/dev/shm"

@@ -11,9 +11,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.model.kernel import is_namespaced
 from swarmpy.model.logs.log_options import DRIVERS
-from swarmpy.model.spec import ContainerSpec, Healthcheck, LogDriver, Mount, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.spec.kernel import is_namespaced
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    Healthcheck,
+    LogDriver,
+    Mount,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import FailureAction, UpdateOrder
 from swarmpy.model.validate.isolation import MAX_DNS_SERVERS, is_hostname
 from swarmpy.model.validate.names import check_alias

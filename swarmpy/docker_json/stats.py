@@ -8,7 +8,7 @@ from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 
 if TYPE_CHECKING:
-    from swarmpy.model.usage import ContainerFigures
+    from swarmpy.model.reports.usage import ContainerFigures
 
 
 _UNAVAILABLE_BLKIO_STATS: Final = (

@@ -7,11 +7,11 @@ from collections.abc import Iterable, Mapping
 from swarmpy.docker_json.fragments import Document, port_document, to_cidr
 from swarmpy.docker_json.service import task_template
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.endpoints import PublishMode, ServicePort, host_mode_ports
-from swarmpy.model.network import Network, NetworkAddress
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, host_mode_ports
+from swarmpy.model.networking.network import Network, NetworkAddress
 from swarmpy.model.states import Runtime, TaskState, enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.template.optional_fields import sorted_by_key
 
 

@@ -11,11 +11,11 @@ import msgspec
 from swarmpy.client import Client
 from swarmpy.docker_json.container_summary import container_summary, format_status
 from swarmpy.engine_api import container_ids
-from swarmpy.model.container import Container
-from swarmpy.model.network import CONTAINER
-from swarmpy.model.service import Service
-from swarmpy.model.spec import TaskSpec
-from swarmpy.model.task import Task
+from swarmpy.model.networking.network import CONTAINER
+from swarmpy.model.spec.container import Container
+from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 MAX_ENTRIES: Final = 5000
 """The maximum number of entries per cache; each takes a few kilobytes."""

@@ -32,7 +32,7 @@ from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.model.labels import PruneFilter, parse_prune_filter
+from swarmpy.model.spec.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.states import NodeRole
 from swarmpy.parsing import lenient_json
 

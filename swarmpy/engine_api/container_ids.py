@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.docker_json.identifiers import from_docker_id, to_docker_id
-from swarmpy.model.container import Container
+from swarmpy.model.spec.container import Container
 
 __all__ = ["from_docker_id", "is_id_prefix", "match_prefix", "refers_to_task", "to_docker_id"]
 

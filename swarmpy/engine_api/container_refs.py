@@ -7,8 +7,8 @@ from msgspec.structs import replace
 from swarmpy.docker_json.shared_memory import SHM
 from swarmpy.engine_api.call import ApiCall
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import BRIDGE
+from swarmpy.model.networking.network import BRIDGE
+from swarmpy.model.spec.container import ContainerConfig
 
 
 async def resolve_container_refs(call: ApiCall, config: ContainerConfig) -> ContainerConfig:

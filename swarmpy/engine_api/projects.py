@@ -15,10 +15,10 @@ from swarmpy.engine_api.errors import ApiError
 from swarmpy.model.allowlist import node_access
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions
 from swarmpy.model.allowlist.fields import SPEC_FIELDS, AllowList, Fields, find_needs
-from swarmpy.model.container import ContainerConfig, HostConfig, PortBinding, RestartRule
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, TaskSpec
-from swarmpy.model.spec_fields import Deployer, fields_of
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.container import ContainerConfig, HostConfig, PortBinding, RestartRule
+from swarmpy.model.spec.fields import Deployer, fields_of
+from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, TaskSpec
 
 PROJECT_ROUTES: Final = (
     "/_ping",

@@ -2,7 +2,7 @@
 
 A field that is not listed is omitted, so a new field stays hidden until it is added here. Where a value may hold a
 password or a program's output, the field keeps its type and the value is masked. The rules for a service's spec are
-derived from `swarmpy/model/spec_fields.py`.
+derived from `swarmpy/model/spec/fields.py`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from swarmpy.model.spec import Healthcheck, Mount, ServiceSpec, TaskSpec
-from swarmpy.model.spec_fields import Sensitivity, fields_of, nested_structs, sensitivities
+from swarmpy.model.spec.fields import Sensitivity, fields_of, nested_structs, sensitivities
+from swarmpy.model.spec.service_spec import Healthcheck, Mount, ServiceSpec, TaskSpec
 
 MASK: Final = "…"
 

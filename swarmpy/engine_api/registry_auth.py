@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import SwarmError
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.reference import domain_of, parse_reference
 

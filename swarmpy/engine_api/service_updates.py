@@ -17,9 +17,9 @@ from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.model.allowlist.changes import with_fields
-from swarmpy.model.manual_scaling import manual_scaling_problem
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.manual_scaling import manual_scaling_problem
+from swarmpy.model.workload.service import Service
 
 _ALLOWED_CHANGES: Final = ("task.container.image", "task.force_update", "mode.replicas")
 

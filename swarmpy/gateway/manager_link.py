@@ -15,7 +15,7 @@ from swarmpy.gateway.connections import Connection
 from swarmpy.gateway.disk_faults import DiskFaults
 from swarmpy.gateway.logins import LoginLimiter
 from swarmpy.gateway.protocol import GatewaySettings
-from swarmpy.model.host_programs import DISK
+from swarmpy.model.cluster.host_programs import DISK
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill
 from swarmpy.rpc.policy import ANONYMOUS_CREDENTIAL

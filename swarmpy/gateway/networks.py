@@ -13,7 +13,7 @@ from swarmpy.engine_api.call import ApiCall
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.handlers import networks
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Role, is_granted
+from swarmpy.model.access.users import Role, is_granted
 
 
 async def inspect_network(call: ApiCall) -> web.Response:

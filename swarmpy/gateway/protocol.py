@@ -6,7 +6,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 
 UPDATE_INTERVAL_S: Final = 1.0
 """The longest pause between two updates of a working manager."""

@@ -19,8 +19,8 @@ from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.registry_auth import parse_auth_config
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Role
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.access.users import Role
+from swarmpy.model.workload.service import RegistryAuth
 
 TIMEOUT_S: Final = 15.0
 MAX_CONCURRENT_LOGINS: Final = 4

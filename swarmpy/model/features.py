@@ -15,7 +15,7 @@ needs a higher level is rejected, with the advice to upgrade. Here three manager
 During `swarm upgrade` the cluster's level is held until `--finalize`, so that a rollback stays possible.
 
 A running cluster is at `LAST_LEVEL` or at `LEVEL`, so only what this release adds needs a constant and a check. See
-`swarmpy.model.upgrade_path`. Workers do not count, since they store no rows, so each feature must also decide what a
+`swarmpy.model.cluster.upgrade_path`. Workers do not count, since they store no rows, so each feature must also decide what a
 worker of `LAST_RELEASE` does with it.
 """
 

@@ -18,19 +18,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.engines import is_scratch
-from swarmpy.model.image_volumes import (
+from swarmpy.model.cluster.node import Node, NodeAbsence
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.image_volumes import (
     for_one_replica,
     inherited_paths,
     uncovering_paths,
     volume_name,
     with_image_volumes,
 )
-from swarmpy.model.mounts import is_single_replica, normalize_path
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node, NodeAbsence
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.storage.mounts import is_single_replica, normalize_path
 from swarmpy.reasons import Reason
 
 # Do not reword the phrases: they are those of the stored texts, whatever today's messages say.

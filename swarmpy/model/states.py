@@ -104,7 +104,7 @@ class ConcurrencyPolicy(enum.IntEnum):
 
 
 class HealthAction(enum.IntEnum):
-    """The consequence of a failed health check. See `swarmpy.model.health_policy`."""
+    """The consequence of a failed health check. See `swarmpy.model.workload.health_policy`."""
 
     FAIL = 0  # stopped, and counted as a crash; also the value of every task that is not unhealthy
     RESTART = 1  # stopped, and restarted without using up an attempt

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from swarmpy import units
 from swarmpy.errors import invalid
-from swarmpy.model.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 
 PolicyFields = dict[str, Any]
 """Values for some fields of an `AutoscalingPolicy`."""

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy, format_keep
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy, format_keep
 
 PolicyFields = dict[str, Any]
 """Values for some fields of a `BackupPolicy`."""

@@ -6,8 +6,8 @@ from ipaddress import AddressValueError, IPv4Address
 from typing import Final
 
 from swarmpy.errors import invalid, not_supported
-from swarmpy.model.container import PortBinding, RestartKind, RestartRule
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.container import PortBinding, RestartKind, RestartRule
 from swarmpy.parsing.ports import parse_port_range
 from swarmpy.units import is_whole_number
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.payloads import target_path
-from swarmpy.model.secret_variables import variable_reference
-from swarmpy.model.spec import FileReference
+from swarmpy.model.spec.payloads import target_path
+from swarmpy.model.spec.secret_variables import variable_reference
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.parsing.pairs import split_csv
 
 _FIELDS: Final = {"src": "source", **{name: name for name in ("source", "target", "uid", "gid", "mode", "env")}}

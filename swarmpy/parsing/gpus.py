@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarmpy.errors import invalid, not_supported
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.parsing.pairs import split_csv
 from swarmpy.units import is_whole_number
 

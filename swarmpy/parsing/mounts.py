@@ -12,9 +12,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, Mount
+from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import LOCAL, find_option_error
+from swarmpy.model.storage.volume import LOCAL, find_option_error
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.pairs import parse_labels
 

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind
 
 _GROUP_ONLY: Final = re.compile(r":[\w.-]+")

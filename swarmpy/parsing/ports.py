@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort, Transport
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import enum_name
 from swarmpy.units import is_whole_number
 

@@ -11,8 +11,8 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from swarmpy.errors import invalid, not_supported
-from swarmpy.model.seccomp import UNCONFINED
-from swarmpy.model.spec import DeviceMapping
+from swarmpy.model.spec.seccomp import UNCONFINED
+from swarmpy.model.spec.service_spec import DeviceMapping
 from swarmpy.parsing import lenient_json
 from swarmpy.parsing.encodings import decode_text
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.rollout import RolloutPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy
 
 RolloutFields = dict[str, Any]
 """Values for some fields of a `RolloutPolicy`."""

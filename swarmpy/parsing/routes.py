@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from swarmpy import units
 from swarmpy.errors import invalid
-from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_bool
 

@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.kernel import ULIMITS
-from swarmpy.model.spec import Ulimit
+from swarmpy.model.spec.kernel import ULIMITS
+from swarmpy.model.spec.service_spec import Ulimit
 
 ULIMIT_NAMES: Final = ULIMITS
 

@@ -10,11 +10,11 @@ import msgspec
 
 from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address, is_private_address
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.kernel import MEMORY_CGROUP_FIX
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.version_order import is_outdated_release, version_key
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
-from swarmpy.model.version_order import is_outdated_release, version_key
 from swarmpy.provision.archive import ReleaseArchive
 from swarmpy.units import human_bytes, human_duration
 

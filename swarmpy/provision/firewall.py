@@ -10,8 +10,8 @@ import shlex
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Final
 
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.firewall import SAVED_RULES_PROBLEM, PortRule, manager_rule, peer_rules, route_rules
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.firewall import SAVED_RULES_PROBLEM, PortRule, manager_rule, peer_rules, route_rules
 
 UFW: Final = "ufw"
 _MESH_DEVICES: Final = '"spmesh*"'

@@ -23,13 +23,13 @@ from swarmpy.client.contexts import RemoteContext, SshHost
 from swarmpy.client.remote import ContextConnection, RemoteSockets
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.firewall import manager_rule
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
-from swarmpy.model.firewall import manager_rule
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.node import Node
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
-from swarmpy.model.version_order import version_key
 from swarmpy.provision import checks, firewall, programs
 from swarmpy.provision.archive import ReleaseArchive, find_archives
 from swarmpy.provision.checks import FirstAddresses, HostFacts

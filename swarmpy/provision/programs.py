@@ -14,8 +14,8 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Final
 
-from swarmpy.model.adoption import SERVER_GUIDE
-from swarmpy.model.host_programs import MIN_VERSIONS, haproxy_build_defect, is_supported
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS, haproxy_build_defect, is_supported
+from swarmpy.model.deploys.adoption import SERVER_GUIDE
 
 _NEEDED_FOR: Final = {"containerd": "containers", "runc": "containers", "haproxy": "routes"}
 

@@ -17,8 +17,8 @@ from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.errors import precondition
 from swarmpy.linux.json_lines import is_listening
+from swarmpy.model.cluster.upgrade_path import SHORT_STEPS, is_upgradable
 from swarmpy.model.features import LAST_LEVEL
-from swarmpy.model.upgrade_path import SHORT_STEPS, is_upgradable
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.security import identity as identities
 

@@ -29,7 +29,7 @@ from swarmpy.client.ssh import (
     ssh_arguments,
 )
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.host_programs import MIN_VERSIONS
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS
 
 CALL_TIMEOUT_S: Final = 1200.0
 """The timeout of one call on a host, long enough to install packages from a slow mirror.

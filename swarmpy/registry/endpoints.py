@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.auth import Endpoint
 from swarmpy.registry.errors import RegistryError, UntrustedCertificateError
 from swarmpy.registry.reference import DEFAULT_DOMAIN, endpoint_of

@@ -7,8 +7,8 @@ from typing import Any
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.engines import database_base
-from swarmpy.model.image import RegisteredImage
+from swarmpy.model.spec.image import RegisteredImage
+from swarmpy.model.storage.engines import database_base
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.manifests import Index, decode

@@ -12,7 +12,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from swarmpy.errors import precondition
-from swarmpy.model.backup_target import S3, RepositoryAccess, TargetCredentials, target_kind
+from swarmpy.model.storage.backup_target import S3, RepositoryAccess, TargetCredentials, target_kind
 from swarmpy.outbound_http import HttpRequestError, open_request
 from swarmpy.security.tls_client import client_context
 

@@ -8,7 +8,7 @@ import re
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.backup_target import SFTP
+from swarmpy.model.storage.backup_target import SFTP
 from swarmpy.reasons import Reason
 
 _FILES_MISSING: Final = 3

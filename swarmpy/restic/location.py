@@ -10,7 +10,7 @@ import sys
 from typing import Final
 
 from swarmpy.daemon.installation import find_installation
-from swarmpy.model.host_programs import MIN_VERSIONS, is_supported
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS, is_supported
 
 RESTIC_REQUIREMENT: Final = (
     f"restic {MIN_VERSIONS['restic']} or later, from Debian 13's package or as /usr/local/bin/restic"

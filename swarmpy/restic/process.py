@@ -17,7 +17,7 @@ from swarmpy.aio.processes import spawn
 from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
 from swarmpy.linux import syscalls
-from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
+from swarmpy.model.storage.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, target_kind
 from swarmpy.restic.errors import ErrorOutput
 from swarmpy.restic.location import RESTIC_REQUIREMENT, find_restic_defect, restic_candidates
 

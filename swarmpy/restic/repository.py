@@ -19,10 +19,18 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import make_directory
 from swarmpy.ids import new_id
-from swarmpy.model.backup import TRIAL_PARTS, BackupPoint, SavedBackup
-from swarmpy.model.backup_history import OwnerRecord, mark_shrunk
-from swarmpy.model.backup_target import DIRECTORY, REST, S3, SFTP, RepositoryAccess, check_credentials, target_kind
-from swarmpy.model.host_programs import MIN_VERSIONS
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS
+from swarmpy.model.storage.backup import TRIAL_PARTS, BackupPoint, SavedBackup
+from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk
+from swarmpy.model.storage.backup_target import (
+    DIRECTORY,
+    REST,
+    S3,
+    SFTP,
+    RepositoryAccess,
+    check_credentials,
+    target_kind,
+)
 from swarmpy.reasons import Reason
 from swarmpy.restic.process import CHUNK_BYTES, ResticCommand, build_command, descriptor_path, find_restic, memory_file
 from swarmpy.restic.snapshots import (

@@ -28,9 +28,9 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from swarmpy.model.backup import BackupPoint
-from swarmpy.model.backup_history import OwnerRecord
 from swarmpy.model.base import Model
+from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup_history import OwnerRecord
 from swarmpy.units import is_whole_number
 
 MIN_KEPT: Final = 3

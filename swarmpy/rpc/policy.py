@@ -19,7 +19,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 
 PACKAGE: Final = "/swarmpy.api.v1."
 ANONYMOUS_CREDENTIAL: Final = "anonymous"

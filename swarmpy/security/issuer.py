@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
-from swarmpy.model.cluster import RootCA
+from swarmpy.model.cluster.cluster import RootCA
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import RootCaKeyPair, issue
 

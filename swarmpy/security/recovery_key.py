@@ -13,7 +13,7 @@ from typing import Final
 
 from swarmpy.errors import invalid
 from swarmpy.ids import RandomBytes
-from swarmpy.model.backup_target import RepositoryAccess, TargetAccess
+from swarmpy.model.storage.backup_target import RepositoryAccess, TargetAccess
 
 _PREFIX: Final = "SWMREC-1-"
 _KEY_BYTES: Final = 32

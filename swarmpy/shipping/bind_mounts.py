@@ -21,16 +21,16 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.model import constraints
-from swarmpy.model.host_paths import PathLocations
-from swarmpy.model.mounts import normalize_path
-from swarmpy.model.node import Node
-from swarmpy.model.payloads import archive_digest, mounted_files
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.payloads import archive_digest, mounted_files
+from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.host_paths import PathLocations
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.validate.names import MAX_DATA_NAME
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.key_paths import node_at

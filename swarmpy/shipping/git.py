@@ -11,8 +11,8 @@ from typing import Final
 
 from swarmpy.build.program import Program
 from swarmpy.errors import SwarmError
-from swarmpy.model.service import SourceRevision
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.workload.service import SourceRevision
+from swarmpy.model.workload.task import sanitize_text
 
 SUBJECT: Final = "%s"
 AUTHOR: Final = "%an"

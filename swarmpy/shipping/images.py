@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import (
     OCI_CONFIG,

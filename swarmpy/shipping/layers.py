@@ -25,7 +25,7 @@ from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.archive.tar import clear_member_cache
 from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER_ZSTD
 
 DAMAGED_ARCHIVE_ERRORS: Final = (

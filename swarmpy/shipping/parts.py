@@ -23,7 +23,7 @@ from swarmpy.errors import SwarmError
 
 if TYPE_CHECKING:
     from swarmpy.client.swarm_images import ImageUpload
-    from swarmpy.model.swarm_image import ImageBlob
+    from swarmpy.model.spec.swarm_image import ImageBlob
     from swarmpy.shipping.layers import PackedLayer
 
 MIN_PART_BYTES: Final = 8 << 20

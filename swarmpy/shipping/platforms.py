@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from swarmpy.errors import precondition
-from swarmpy.model import constraints
-from swarmpy.model.node import Node
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.registry.platforms import Platform, best_platform_index, normalize_platform
 
 _NODE_ARCHITECTURES: Final = {"amd64": "x86_64"}

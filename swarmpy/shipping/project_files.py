@@ -12,8 +12,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.engines import SERVER_MARKERS, is_changing_file, is_disposable_file, is_in_disposable
-from swarmpy.model.mounts import PLACEHOLDER_FILES
+from swarmpy.model.storage.engines import SERVER_MARKERS, is_changing_file, is_disposable_file, is_in_disposable
+from swarmpy.model.storage.mounts import PLACEHOLDER_FILES
 from swarmpy.shipping.git_files import TrackedFiles, find_work_tree
 from swarmpy.units import human_bytes
 

@@ -19,10 +19,10 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.image_volumes import volume_name
-from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import PROJECT_PATH_LABEL
+from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.stack.order import StackService
 

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from swarmpy.model.swarm_image import ImageBlob, SwarmImageStatus
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImageStatus
 from swarmpy.shipping.images import ImageDocuments, PackedImage, assemble, reuse_layers
 from swarmpy.shipping.layers import Packing
 from swarmpy.shipping.parts import send_parts

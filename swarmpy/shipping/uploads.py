@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
 from swarmpy.errors import SwarmError
-from swarmpy.model.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
-from swarmpy.model.replaced_mounts import keeping_edit, storage_by_target
-from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference, Mount, ServiceSpec
+from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
+from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Mount, ServiceSpec
 from swarmpy.shipping.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.shipping.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
 from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret

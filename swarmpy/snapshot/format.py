@@ -19,7 +19,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.model.base import Model
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.cluster.cluster import Cluster
 
 VERSION: Final = 1
 MAX_RECORD_BYTES: Final = 64 * 1024 * 1024

@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.spec_fields import fields_by_path
+from swarmpy.model.spec.fields import fields_by_path
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 _MAX_FIELD_LENGTH: Final = 1024
 

@@ -11,14 +11,14 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy import units
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.masking import HIDDEN
-from swarmpy.model.payloads import WRITABLE_ARCHIVE, archives, split_payload_id
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.secret_variables import variable_name
-from swarmpy.model.spec import (
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.fields import Sensitivity, fields_by_path
+from swarmpy.model.spec.payloads import WRITABLE_ARCHIVE, archives, split_payload_id
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.secret_variables import variable_name
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     FileReference,
@@ -27,10 +27,10 @@ from swarmpy.model.spec import (
     PortSpec,
     ServiceSpec,
 )
-from swarmpy.model.spec_fields import Sensitivity, fields_by_path
 from swarmpy.model.states import enum_name
-from swarmpy.model.template import target_ports, task_template
-from swarmpy.model.update_defaults import omitted_paths
+from swarmpy.model.workload.masking import HIDDEN
+from swarmpy.model.workload.template import target_ports, task_template
+from swarmpy.model.workload.update_defaults import omitted_paths
 from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import format_port, protocol_name
 from swarmpy.parsing.rollout import format_settings

@@ -13,11 +13,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.constraints import normalize_constraint
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.kernel import capability_name
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.constraints import normalize_constraint
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.spec.kernel import capability_name
+from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,
     STACK_LABEL,
     ContainerSpec,
@@ -26,6 +25,7 @@ from swarmpy.model.spec import (
     ServiceMode,
     ServiceSpec,
 )
+from swarmpy.model.storage.engines import DATABASE_LABEL
 from swarmpy.registry.reference import parse_reference
 
 _HINT_LABELS: Final = (IMAGE_LABEL, DATABASE_LABEL, GROUP_LABEL, START_NODES_LABEL)

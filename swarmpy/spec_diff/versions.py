@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from swarmpy.errors import not_found
-from swarmpy.model.history import HistoryEntry
+from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.spec_diff.diff import ComposeKeyChange, diff_specs
 
 

@@ -9,9 +9,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from swarmpy.model.absence import JOB_WAIT_S
-from swarmpy.model.image_volumes import can_keep_volumes, unnamed_data_paths
-from swarmpy.model.mounts import (
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.shared_volumes import can_run_on, shareable_mounts, sharing_services
+from swarmpy.model.spec.payloads import writable_archives
+from swarmpy.model.spec.service_spec import IMAGE_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
+from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.image_volumes import can_keep_volumes, unnamed_data_paths
+from swarmpy.model.storage.mounts import (
     is_per_task,
     is_system_path,
     local_mounts,
@@ -19,14 +24,9 @@ from swarmpy.model.mounts import (
     normalize_source,
     writable_mounts,
 )
-from swarmpy.model.node import Node
-from swarmpy.model.payloads import writable_archives
-from swarmpy.model.service import Service
-from swarmpy.model.shared_volumes import can_run_on, shareable_mounts, sharing_services
-from swarmpy.model.spec import IMAGE_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
-from swarmpy.model.swarm_image import is_swarm_image
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.workload.absence import JOB_WAIT_S
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.pull_policy import PullPolicy, keeps_digest
 
 HEADINGS: Final = ("SERVICE", "KEEPS", "IF ITS NODE FAILS", "UPDATES")

@@ -12,9 +12,9 @@ from typing import Final
 
 from swarmpy.build.dockerfile import image_uses
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.spec import Ulimit
+from swarmpy.model.spec.service_spec import Ulimit
+from swarmpy.model.spec.swarm_image import image_name
 from swarmpy.model.states import Runtime
-from swarmpy.model.swarm_image import image_name
 from swarmpy.parsing.encodings import decode_text
 from swarmpy.registry.platforms import Platform, parse_platform
 from swarmpy.registry.reference import parse_reference

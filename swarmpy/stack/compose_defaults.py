@@ -10,9 +10,9 @@ from collections.abc import Collection, Iterable
 
 import msgspec
 
-from swarmpy.model.run_once import looks_like_default, with_restart_condition
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
+from swarmpy.model.workload.run_once import looks_like_default, with_restart_condition
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.tree import YamlNode
 from swarmpy.stack.order import StackService
@@ -24,7 +24,7 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None) ->
 
     Compose runs a service without a `restart` key once, whereas Docker Swarm's default would repeat a command such as a
     migration forever. A failed task is still restarted, because its database may not have been ready yet. A task that
-    turns out to be a server is restarted too: see `swarmpy.model.run_once`.
+    turns out to be a server is restarted too: see `swarmpy.model.workload.run_once`.
 
     A job that others await gets the condition `none` instead, since the deploy starts it once its dependencies are up.
     """

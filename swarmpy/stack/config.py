@@ -7,8 +7,8 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.model.secret_variables import REFERENCE_PREFIX, reference_texts, secret_variables
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.secret_variables import REFERENCE_PREFIX, reference_texts, secret_variables
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.stack.files.interpolate import escape_dollars
 from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
 from swarmpy.stack.files.tree import YamlNode, map_text

@@ -15,10 +15,10 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from swarmpy.errors import Problem, SwarmError, invalid
-from swarmpy.model.config import MAX_CONFIG_BYTES, ConfigSpec
-from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
-from swarmpy.model.secret_variables import secret_variables, variable_value
-from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES, ConfigSpec
+from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
+from swarmpy.model.spec.secret_variables import secret_variables, variable_value
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 from swarmpy.parsing.data import read_data_file
 from swarmpy.parsing.file_references import parse_mode

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model import constraints
-from swarmpy.model.spec import (
+from swarmpy.model.cluster import constraints
+from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,
     STACK_LABEL,
     EndpointSpec,

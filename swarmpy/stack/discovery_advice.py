@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from swarmpy.model import colocation
-from swarmpy.model.node import Node
-from swarmpy.model.shared_volumes import can_run_on, peak_tasks
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.stack.discovery import Backend, DiscoveringProxy
 from swarmpy.stack.warning_format import join_words
 

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
-from swarmpy.model.cluster import DEFAULT_ADDR_POOL, ClusterSpec
+from swarmpy.model.cluster.cluster import DEFAULT_ADDR_POOL, ClusterSpec
 from swarmpy.stack.convert import ConvertedStack
 
 _DEFAULT_ADDRESSES: Final = ("172.17.0.1", "172.18.0.2")

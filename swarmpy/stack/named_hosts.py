@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.stack.order import StackService, find_cycle
 
 _HOST_VARIABLE: Final = re.compile("HOST|SERVER|ADDR", re.IGNORECASE)

@@ -14,7 +14,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.network import (
+from swarmpy.model.networking.network import (
     ENCRYPTED,
     FALSE_VALUES,
     IPV6_ON_LAN_IGNORED,
@@ -24,9 +24,9 @@ from swarmpy.model.network import (
     PREDEFINED,
     NetworkSpec,
 )
-from swarmpy.model.spec import STACK_LABEL, NetworkAttachment, ServiceSpec
+from swarmpy.model.networking.subnets import clear_host_bits
+from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment, ServiceSpec
 from swarmpy.model.states import NetworkDriver, Runtime
-from swarmpy.model.subnets import clear_host_bits
 from swarmpy.model.validate import validate_network_spec
 from swarmpy.model.validate.names import check_alias, check_service_name
 from swarmpy.stack import values

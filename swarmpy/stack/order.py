@@ -10,8 +10,8 @@ from heapq import heappop, heappush
 from typing import TYPE_CHECKING, TypeVar
 
 from swarmpy.errors import invalid
-from swarmpy.model.service import SourceRevision
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import SourceRevision
 from swarmpy.stack.pull_policy import PullPolicy
 
 if TYPE_CHECKING:  # the managers import this module too, and should not load the YAML parser

@@ -9,9 +9,9 @@ from collections.abc import Collection, Sequence
 
 import msgspec
 
-from swarmpy.model.node import DEVICE_PREFIX, Capability
-from swarmpy.model.required_capabilities import needed_permissions, provides, required_permission
-from swarmpy.model.spec import Isolation, ServiceSpec
+from swarmpy.model.cluster.node import DEVICE_PREFIX, Capability
+from swarmpy.model.placement.required_capabilities import needed_permissions, provides, required_permission
+from swarmpy.model.spec.service_spec import Isolation, ServiceSpec
 from swarmpy.model.states import NamespaceMode
 
 _NAMESPACES = ("pid", "ipc", "uts", "cgroup")

@@ -9,11 +9,11 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model import constraints
-from swarmpy.model.constraints import Constraint
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.node import Node
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.constraints import Constraint
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind, NodeRole, enum_name
 from swarmpy.units import human_bytes
 

@@ -11,20 +11,20 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.endpoints import published_ports_conflict
-from swarmpy.model.job import has_failed
-from swarmpy.model.payloads import READ_ONLY_ARCHIVE
-from swarmpy.model.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
-from swarmpy.model.retries import has_given_up
-from swarmpy.model.rollout_progress import awaited_action
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route_claims import RouteClaims, without_conflicting_routes
-from swarmpy.model.run_once import RESTART_ADVICE, find_stopped_task, with_restart_condition
-from swarmpy.model.service import Service
-from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.deploys.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
+from swarmpy.model.networking.endpoints import published_ports_conflict
+from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import RestartCondition, UpdateOrder
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.job import has_failed
+from swarmpy.model.workload.retries import has_given_up
+from swarmpy.model.workload.rollout_progress import awaited_action
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.workload.run_once import RESTART_ADVICE, find_stopped_task, with_restart_condition
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.parsing.pairs import merge_env
 from swarmpy.parsing.ports import deduplicate_ports
 from swarmpy.spec_diff.equivalence import are_equivalent

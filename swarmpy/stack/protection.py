@@ -8,11 +8,11 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.model.mounts import backed_up_mounts, local_mounts
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mounts import backed_up_mounts, local_mounts
 from swarmpy.model.validate.backup import check_backup
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.convert import ConvertedStack
 from swarmpy.stack.order import StackService
 from swarmpy.stack.service.container import child_mapping

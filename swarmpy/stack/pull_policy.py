@@ -12,7 +12,7 @@ from collections.abc import Collection, Mapping
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.engines import is_official
+from swarmpy.model.storage.engines import is_official
 from swarmpy.registry.platforms import Platform, compatible_platforms, normalize_platform
 
 _PERIODIC: Final = re.compile(r"daily|weekly|refresh|every_(\d+[wdhms])+")

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import TypeAlias
 
 from swarmpy.errors import Code, Problem, SwarmError
-from swarmpy.model.access import Quota
-from swarmpy.model.node import Node
-from swarmpy.model.quota import CountedService, QuotaViolation, check_quota, counted
-from swarmpy.model.service import Service
+from swarmpy.model.access.users import Quota
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.quota import CountedService, QuotaViolation, check_quota, counted
+from swarmpy.model.workload.service import Service
 from swarmpy.spec_diff.compose_keys import compose_key
 from swarmpy.stack.configs_secrets import StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostic, format_diagnostics

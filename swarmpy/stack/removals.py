@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Final, NamedTuple
 
-from swarmpy.model.restrictions import RESTRICTIONS
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.deploys.restrictions import RESTRICTIONS
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.warning_format import join_words

@@ -9,13 +9,13 @@ from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
 
 from swarmpy.errors import Problem
-from swarmpy.model import renames
-from swarmpy.model.image_volumes import with_image_volumes
-from swarmpy.model.mounts import node_directory
+from swarmpy.model.deploys import renames
+from swarmpy.model.deploys.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.old_formats import legacy_volumes
-from swarmpy.model.replaced_mounts import keeping_edit, replaced_mounts
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import node_directory
 from swarmpy.stack.diagnostics import StackDiagnostic
 from swarmpy.stack.order import StackService
 from swarmpy.stack.refusals import locate

@@ -3,7 +3,7 @@
 Keys that have no meaning in a swarm are ignored, as in Docker. Unknown keys, and keys that would be harmful to ignore,
 are rejected with a reason. `x-*` (except `x-swarmpy`, `x-pre_deploy` and a secret's `x-command`), `version` and `name`
 are accepted and have no effect; `files/misplaced_keys.py` warns about near misses of ours. The keys of spec fields come
-from `swarmpy/model/spec_fields.py`.
+from `swarmpy/model/spec/fields.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec_fields import fields_by_path
+from swarmpy.model.spec.fields import fields_by_path
 from swarmpy.stack.diagnostics import StackDiagnostic, did_you_mean
 from swarmpy.stack.files.tree import YamlNode, not_a_mapping_message
 

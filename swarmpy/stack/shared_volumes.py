@@ -7,10 +7,9 @@ from dataclasses import dataclass
 from hashlib import sha256
 from typing import Final
 
-from swarmpy.model import colocation
-from swarmpy.model.mounts import is_on_one_node
-from swarmpy.model.node import Node
-from swarmpy.model.shared_volumes import (
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
@@ -21,9 +20,10 @@ from swarmpy.model.shared_volumes import (
     shareable_mounts,
     total_reservations,
 )
-from swarmpy.model.spec import NO_RESOURCES, Resources, ServiceSpec
+from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.volume_claim import source_label
+from swarmpy.model.storage.mounts import is_on_one_node
+from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.stack.warning_format import join_words
 
 _OPT_OUT: Final = "`x-swarmpy: {volume_affinity: none}`"

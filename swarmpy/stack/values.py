@@ -11,8 +11,8 @@ from typing import Final, TypeVar
 from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.files import is_missing
-from swarmpy.model.kernel import ALL, capability_name
-from swarmpy.model.spec import Ulimit
+from swarmpy.model.spec.kernel import ALL, capability_name
+from swarmpy.model.spec.service_spec import Ulimit
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.command_line import split_command_line
 from swarmpy.parsing.normalization import normalize_user

@@ -5,12 +5,12 @@ from __future__ import annotations
 import shlex
 from collections.abc import Iterable
 
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import IMAGE_LABEL, STACK_LABEL, ServiceSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import IMAGE_LABEL, STACK_LABEL, ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import TaskState
-from swarmpy.model.swarm_image import is_swarm_image
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.parsing.images import without_digest
 
 

@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
 from swarmpy.errors import precondition
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.tree import SourceLocation, YamlNode
 from swarmpy.stack.service.volumes import StackVolume, StackVolumes, parse_stack_volumes

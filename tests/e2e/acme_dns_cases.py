@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from scripts.cluster import Cluster, until
 from swarmpy.manager.certificates.dns_provider import DnsAccess, DnsAction, DnsRequest, run_in_child
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.model.route import AcmeDnsSpec, EdgeSpec
+from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec
 from tests.e2e.test_acme import use_ca, wait_until_served
 from tests.support.bind import SECONDARY, ZONE, Bind, credentials, run_bind
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC

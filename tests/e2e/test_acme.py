@@ -13,7 +13,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from scripts.cluster import Cluster, until
-from swarmpy.model.route import EdgeSpec
+from swarmpy.model.networking.route import EdgeSpec
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_managers
 from tests.support.pebble import CHALLENGE, DOWNLOAD, FINALIZE, NEW_ACCOUNT, NEW_ORDER, run_pebble

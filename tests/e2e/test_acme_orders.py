@@ -19,9 +19,9 @@ from swarmpy.manager.certificates.acme_api import AcmeSettings
 from swarmpy.manager.certificates.acme_client import certificate_id
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
-from swarmpy.model.certificate import ACME_ACCOUNT
-from swarmpy.model.route import EdgeSpec
-from swarmpy.model.route_status import EdgeNodeStatus
+from swarmpy.model.networking.certificate import ACME_ACCOUNT
+from swarmpy.model.networking.route import EdgeSpec
+from swarmpy.model.networking.route_status import EdgeNodeStatus
 from tests.support.certificates import set_settings
 from tests.support.pebble import AUTHORIZATION, CHALLENGE, FINALIZE, LOCALHOST, NEW_ORDER, ORDER, run_pebble
 from tests.support.ports import free_port

@@ -13,7 +13,7 @@ import pytest
 
 from scripts.bench.dockers import DockerDaemon
 from scripts.cluster import STOP_TASKS, Cluster, Namespaces, Node, until
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Defaults
 from swarmpy.worker.adoption.host import find_writers
 from tests.support.docker_cli import Docker

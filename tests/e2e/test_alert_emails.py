@@ -11,7 +11,7 @@ from scripts.cluster import Cluster, until
 from swarmpy.manager.alerts.messages import MailMessage
 from swarmpy.manager.alerts.smtp import REFUSED_RETRY_S, send_mail
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
-from swarmpy.model.mail import parse_mail_server
+from swarmpy.model.alerts.mail import parse_mail_server
 from tests.support.mail_server import PASSWORD, USER, mail_server
 from tests.support.pages import commands
 

@@ -7,7 +7,7 @@ from contextlib import aclosing
 import pytest
 
 from scripts.cluster.credentials import connect_as
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.states import NodeRole
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from tests.support.swarm import Swarm, process_spec

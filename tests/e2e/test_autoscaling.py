@@ -6,8 +6,8 @@ import aiohttp
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from tests.support.swarm import TARGET, Swarm, query_whoami, whoami_spec
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("haproxy")]

@@ -16,8 +16,8 @@ from msgspec.structs import replace
 from scripts.cluster import until
 from swarmpy.aio.cancellation import pending_cancellations
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.backup import TRIAL_PARTS, BackupPoint
-from swarmpy.model.backup_target import TargetCredentials
+from swarmpy.model.storage.backup import TRIAL_PARTS, BackupPoint
+from swarmpy.model.storage.backup_target import TargetCredentials
 from swarmpy.reasons import Reason
 from swarmpy.restic.repository import open_repository
 from swarmpy.restic.snapshots import MIN_KEPT
@@ -35,7 +35,7 @@ DATA = os.urandom(3_000_000)
 DYING_PRODUCER = """
 import asyncio, os, sys
 from pathlib import Path
-from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.restic.repository import open_repository
 
 async def produce(write):

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import processes
-from swarmpy.model.backup_target import TargetAccess
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.backup_target import TargetAccess
 from swarmpy.restic.snapshots import MIN_KEPT
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
 from swarmpy.worker.backup.save import MANY_INDEX_FILES

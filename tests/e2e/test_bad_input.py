@@ -14,11 +14,11 @@ import pytest_asyncio
 from scripts.cluster import Node, until
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.spec import PortSpec, Resources, ServiceSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import PortSpec, Resources, ServiceSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.swarm import TARGET, Swarm, process_spec, query_whoami, whoami_spec
 
 pytestmark = [

@@ -10,11 +10,11 @@ from msgspec.structs import replace
 
 from scripts.cluster import Cluster
 from scripts.cluster.polling import until
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import UpdateOrder, UpdateState
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.load import HttpLoad
 from tests.support.managers import other_managers, wait_for_tasks

@@ -13,7 +13,7 @@ import pytest_asyncio
 from scripts.cluster import Cluster, Localhost, Namespaces, Node, until
 from scripts.cluster.processes import is_running
 from swarmpy.linux import proc
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import NodeState
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC, fast_heartbeats
 

@@ -12,7 +12,7 @@ import pytest
 from scripts.bench.dockers import DockerApi, DockerError
 from scripts.cluster import Cluster
 from swarmpy.daemon.node_file import NAME
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("root")]

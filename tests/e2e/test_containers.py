@@ -15,10 +15,10 @@ import pytest
 
 from scripts.cluster import until
 from swarmpy.daemon.node_file import NodeConfigFile
-from swarmpy.model.endpoints import HostPort, PublishMode, ServicePort
-from swarmpy.model.spec import Healthcheck, Isolation, Mount, Resources, Ulimit
+from swarmpy.model.networking.endpoints import HostPort, PublishMode, ServicePort
+from swarmpy.model.spec.service_spec import Healthcheck, Isolation, Mount, Resources, Ulimit
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from tests.support.container_rig import ADDRESS, ContainerRig, RigWorker
 from tests.support.container_tasks import task

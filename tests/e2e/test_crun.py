@@ -11,7 +11,7 @@ from typing import Final
 import pytest
 
 from swarmpy.daemon.node_file import NodeConfigFile
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from tests.support.container_rig import ContainerRig, RigWorker

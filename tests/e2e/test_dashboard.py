@@ -16,7 +16,7 @@ from scripts.cluster import Cluster, until
 from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.dashboard.time_zones import COOKIE as ZONE_COOKIE
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Availability
 from tests.support.browser import isolated_browser, terminal_screen
 

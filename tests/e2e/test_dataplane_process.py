@@ -18,7 +18,7 @@ import pytest
 from scripts.cluster import until
 from scripts.cluster.processes import is_running
 from swarmpy.linux import proc
-from swarmpy.model.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
+from swarmpy.model.networking.endpoints import ENCODER, AppProtocol, EndpointsUpdate, ServicePort
 from swarmpy.worker.dataplane import store
 from tests.support.balancer import BackendServers, close_connection
 from tests.support.dataplane import service, task

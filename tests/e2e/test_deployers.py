@@ -13,7 +13,7 @@ import pytest_asyncio
 from scripts.cluster import ROOT
 from scripts.cluster.command_line import Output, reject_stack_traces
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from tests.support.overlay_swarm import OverlaySwarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.asyncio(loop_scope="module"), pytest.mark.needs("containers")]

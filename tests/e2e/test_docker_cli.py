@@ -15,7 +15,7 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from swarmpy.model.spec import ContainerSpec, Isolation, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Isolation, ServiceSpec, TaskSpec
 from tests.support.buildkit_client import SessionFiles, attach_session, build, grpc_channel
 from tests.support.docker_cli import TIMEOUT_S, Docker
 from tests.support.images import ImageBuilder, busybox_entries, tar_bytes, write_layout_tar

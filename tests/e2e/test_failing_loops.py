@@ -25,8 +25,8 @@ from swarmpy.manager.settings import ManagerSettings
 from swarmpy.manager.stats import cluster_stats
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.watch import Watch
-from swarmpy.model.seed import SEED_FILE
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.seed import SEED_FILE
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.security import identity as identities
 from tests.support.new_cluster import new_cluster_state
 

@@ -11,7 +11,7 @@ import pytest
 
 from scripts.cluster import Namespaces, blocking_until
 from swarmpy.daemon.client import SupervisorClient
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.provision.firewall import commands, needed_rules
 from swarmpy.provision.shell import script
 from swarmpy.worker.firewall.host import FirewallHost

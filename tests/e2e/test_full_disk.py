@@ -17,7 +17,7 @@ import pytest
 from scripts.cluster import Cluster, Namespaces, Node, command_line, until
 from swarmpy.daemon.full_disk import RESERVE_DIRECTORY, RESERVE_FILES
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.config import ConfigSpec
+from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.worker.executor.container.probes import probe_exec_id
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 from tests.e2e.test_upgrade import stop_without_tasks

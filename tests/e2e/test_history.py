@@ -12,7 +12,7 @@ import pytest_asyncio
 
 from scripts.cluster import ROOT, Cluster
 from scripts.cluster.polling import until
-from swarmpy.model.history import VersionOutcome
+from swarmpy.model.deploys.history import VersionOutcome
 from tests.support.golden import CommandResult, run_golden
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 

@@ -17,8 +17,8 @@ import pytest_asyncio
 from scripts.cluster import Cluster, LoopbackBlock, Node, until
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.spec import Resources
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import TaskState
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.swarm import Swarm, process_spec

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 
 from swarmpy.daemon.containerd import SHIM
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.states import TaskState, UpdateState
 from tests.support.link_hosts import connect
 from tests.support.overlay_swarm import IMAGE, SERVE, SLEEP, OverlaySwarm

@@ -14,7 +14,7 @@ import pytest
 
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy

@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER, Descriptor
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.client import ContainerdConnection

@@ -12,7 +12,7 @@ from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.worker.containerd.types import Container, ImageRecord

@@ -9,7 +9,7 @@ from subprocess import PIPE
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.platforms import Platform
 from swarmpy.worker.containerd.client import ContainerdConnection

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from scripts.cluster import until
 from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
-from swarmpy.model.spec import Placement, RestartPolicy
+from swarmpy.model.spec.service_spec import Placement, RestartPolicy
 from tests.support.api import expect_error
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import ContainerStatus
+from swarmpy.model.spec.container import ContainerStatus
 from tests.support.link_hosts import connect
 from tests.support.overlay_swarm import IMAGE, SLEEP, OverlaySwarm
 

@@ -10,7 +10,7 @@ import pytest
 from scripts.cluster import Cluster, until
 from scripts.cluster.network import Namespaces
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from tests.support.managers import wait_for_tasks
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables")]

@@ -13,9 +13,9 @@ import pytest
 
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.network import NetworkRow
-from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.snapshot import NetworkSnapshot

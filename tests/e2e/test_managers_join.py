@@ -14,7 +14,7 @@ import pytest_asyncio
 from scripts.cluster import Cluster, Node, until
 from swarmpy.api.v1 import membership_pb2, membership_pb2_grpc
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security import identity as identities

@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import Namespaces, until
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.networking.mesh import MeshSpec
 from tests.support.marked_traffic import capturing, lost_sizes, run_on, set_mtu, start_paths, wait_for_paths
 from tests.support.swarm import Swarm
 

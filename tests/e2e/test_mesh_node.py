@@ -13,8 +13,8 @@ import pytest
 
 from scripts.cluster import Cluster, Namespaces, Node, until
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshSpec
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.mesh import device_name, reaches, run_on_host, wg_show
 

@@ -10,8 +10,8 @@ import pytest
 from scripts.cluster import Cluster, until
 from scripts.cluster.internet import Internet, Nat, Public, Site
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshDriver, MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshDriver, MeshSpec
 from tests.support.mesh import reaches, wg_show
 
 pytestmark = pytest.mark.e2e

@@ -14,7 +14,7 @@ import pytest
 from scripts.cluster import Cluster, until
 from swarmpy.client import TaskFilter
 from swarmpy.manager.allocator.subnets import pick_vni
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 pytestmark = pytest.mark.e2e
 

@@ -12,7 +12,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.allocator.subnets import FIRST_VNI, VNI_COUNT
-from swarmpy.model import endpoints
+from swarmpy.model.networking import endpoints
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, EgressConfig, HostPortForward, Transport
 from swarmpy.worker.network.nft.host_table import HostNftTable
 from swarmpy.worker.network.snapshot import PrivatePort

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.machine.netfilter.sock import open_socket
 from swarmpy.worker.machine.netfilter.table_watch import watch_table_removals
 from swarmpy.worker.network.kernel_ports import PublishedPortDnatRules

@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.networking.endpoints import TargetPort
 from swarmpy.worker.network.nft.vip import Vip, VipPort
 from swarmpy.worker.network.nft.vip_waits import VipWaitTable
 from swarmpy.worker.network.nft.vips import VipTable

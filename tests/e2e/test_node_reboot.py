@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Cluster, Node
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_tasks
 from tests.support.swarm import process_spec

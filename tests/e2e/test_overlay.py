@@ -18,9 +18,9 @@ import pytest
 
 from scripts.cluster import Node
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.spec import EndpointSpec, NetworkAttachment, PortSpec
+from swarmpy.model.spec.service_spec import EndpointSpec, NetworkAttachment, PortSpec
 from swarmpy.model.states import EndpointMode, NetworkDriver
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, resource_counts, service
 from tests.support.swarm import whoami_spec
 

@@ -14,7 +14,7 @@ import pytest
 from scripts.bench.dockers import DockerDaemon
 from scripts.cluster import Node
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, service
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("dockerd", "nft", "sysctl")]

@@ -18,9 +18,9 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import Node
-from swarmpy.model.spec import NetworkAttachment, UpdateConfig
+from swarmpy.model.spec.service_spec import NetworkAttachment, UpdateConfig
 from swarmpy.model.states import Availability, NodeState, UpdateOrder
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.heartbeats import fast_heartbeats
 from tests.support.load import HttpLoad

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.daemon.payloads import delete_all
-from swarmpy.model.spec import FileReference
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.worker.volume.mount_syscalls import mount
 from tests.unit.swarmpy.daemon.test_payloads import filled
 from tests.unit.worker.secrets.test_files import A, Node

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from scripts.cluster import Node, NodeLocation
-from swarmpy.model.spec import NetworkAttachment
-from swarmpy.model.task import Task
+from swarmpy.model.spec.service_spec import NetworkAttachment
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.link_hosts import connect
 from tests.support.load import HttpLoad

@@ -13,7 +13,7 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import STOP_TASKS, Node
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import Availability, UpdateOrder
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.matches import UDP

@@ -17,8 +17,8 @@ import pytest_asyncio
 from scripts.cluster import Node
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.spec import EndpointSpec, PortSpec, UpdateConfig
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, UpdateConfig
 from swarmpy.model.states import UpdateOrder
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket

@@ -12,9 +12,9 @@ import pytest_asyncio
 
 from scripts.cluster import Node
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort, PublishMode
-from swarmpy.model.spec import PortSpec, ServiceSpec, UpdateConfig
-from swarmpy.model.task import Task
+from swarmpy.model.networking.endpoints import HostPort, PublishMode
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec, UpdateConfig
+from swarmpy.model.workload.task import Task
 from tests.support.swarm import TARGET, Swarm, is_listening, query_whoami, whoami_spec, with_env
 from tests.support.udp_load import assert_no_udp_loss, udp_echo_spec, udp_request, udp_socket
 

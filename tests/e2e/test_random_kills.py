@@ -19,7 +19,7 @@ import pytest_asyncio
 
 from scripts.cluster import Node
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ServiceSpec, UpdateConfig
+from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import TaskState, UpdateState
 from tests.support.swarm import Swarm, process_spec, whoami_spec, with_env
 

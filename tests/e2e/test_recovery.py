@@ -16,10 +16,10 @@ from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node as NodeRow
+from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.snapshot.reader import SnapshotFile
 from tests.support.api import expect_error

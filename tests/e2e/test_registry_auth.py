@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Node
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.docker_registry import USER, DockerRegistry
 from tests.support.images import busybox_image, push
 from tests.support.swarm import Swarm

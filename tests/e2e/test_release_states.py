@@ -16,10 +16,10 @@ from scripts.keep_state import LOCAL, NODE, ROWS, SAVED, dump_rows, local_object
 from scripts.sample_state.volumes import BACKED_UP
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
-from swarmpy.model.alerts import ReceiverKind
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.hook import is_hook_job
+from swarmpy.model.alerts.receivers import ReceiverKind
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.workload.hook import is_hook_job
 from tests.support.managers import wait_for_tasks
 from tests.support.release_states import STATES, level_of, missing_fields, unpack_at_original_path
 

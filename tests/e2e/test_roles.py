@@ -26,16 +26,16 @@ from swarmpy.client.paths import sockets
 from swarmpy.client.sessions import Ready
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import forwarded_methods
-from swarmpy.model.access import Role
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.alerts import MuteKind
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.access.users import Role
+from swarmpy.model.alerts.receivers import MuteKind
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import manager_channel, unix_channel, user_port_channel
 from swarmpy.rpc.policy import Runs, policy_of

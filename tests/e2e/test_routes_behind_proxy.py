@@ -13,7 +13,7 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import Cluster, until
-from swarmpy.model.route import EdgeSpec
+from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.ports import free_port

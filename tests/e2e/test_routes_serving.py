@@ -10,10 +10,10 @@ import msgspec
 import pytest
 import pytest_asyncio
 
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import EndpointSpec, UpdateConfig
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import EndpointSpec, UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, UpdateOrder, UpdateState
 from swarmpy.worker.edge.config import WAIT_FOR_TASK_S
 from tests.support.edge import self_signed, trusting

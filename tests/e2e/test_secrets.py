@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Node
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.swarm import Swarm
 

@@ -13,9 +13,9 @@ from scripts.cluster import Node, until
 from scripts.cluster.processes import is_running
 from swarmpy.client import TaskFilter
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import Availability, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.heartbeats import fast_heartbeats
 from tests.support.swarm import Swarm, process_spec
 

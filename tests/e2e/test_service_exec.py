@@ -16,7 +16,7 @@ from scripts.cluster import until
 from swarmpy.client.sessions import Ended, Output, Ready
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import Availability
 from swarmpy.rpc.tcp_relay import reset_on_close
 from tests.support.swarm import Swarm, process_spec

@@ -10,9 +10,9 @@ import pytest
 import pytest_asyncio
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.job import Run
-from swarmpy.model.spec import Placement, ServiceMode, ServiceSpec
+from swarmpy.model.spec.service_spec import Placement, ServiceMode, ServiceSpec
 from swarmpy.model.states import Availability, ModeKind, NodeState
+from swarmpy.model.workload.job import Run
 from tests.support.heartbeats import fast_heartbeats
 from tests.support.swarm import Swarm, process_spec
 

@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from swarmpy.model.rollout_progress import NEW_SERVICE_MONITOR_S
+from swarmpy.model.workload.rollout_progress import NEW_SERVICE_MONITOR_S
 from tests.e2e.test_volume_affinity import only_task
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm
 

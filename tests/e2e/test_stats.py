@@ -13,8 +13,8 @@ import pytest
 from scripts.cluster import Cluster, LoopbackBlock, until
 from swarmpy.addresses import METRICS_PORT_MANAGER, METRICS_PORT_WORKER
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import PortSpec
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import other_managers, wait_for_tasks
 from tests.support.swarm import TARGET, process_spec

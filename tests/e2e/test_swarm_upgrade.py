@@ -19,11 +19,11 @@ from swarmpy import __version__
 from swarmpy.aio.processes import run_process
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
+from swarmpy.model.cluster.upgrade import UpgradeArchive
+from swarmpy.model.cluster.upgrade_path import SHORT_STEPS
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import NodeState, UpdateState
-from swarmpy.model.upgrade import UpgradeArchive
-from swarmpy.model.upgrade_path import SHORT_STEPS
 from tests.e2e.test_upgrade import (
     LEVELS,
     SLEEP,

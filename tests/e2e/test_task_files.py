@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.spec import FileReference
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.model.states import TaskState
 from tests.support.container_rig import ContainerRig
 from tests.support.container_tasks import task

@@ -22,7 +22,7 @@ from swarmpy.aio.processes import run_process
 from swarmpy.daemon import haproxy
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model import features
-from swarmpy.model.issues import ClusterIssue, Condition
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.states import NodeRole
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_tasks

@@ -17,7 +17,7 @@ from scripts.cluster import Cluster, command_line, until
 from swarmpy.addresses import CONTROL_PORT, USER_PORT
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.status import to_error
 from swarmpy.security import identity

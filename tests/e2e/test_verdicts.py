@@ -6,8 +6,8 @@ import sys
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.workload.verdict import VerdictState
 from tests.support.swarm import Swarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow]

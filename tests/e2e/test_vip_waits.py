@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from tests.support.link_hosts import connect
 from tests.support.overlay_swarm import SERVE, OverlaySwarm, service
 

@@ -22,8 +22,8 @@ from swarmpy.client.rsync_pass import RsyncPass
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.transfers.sources import MoveSource
-from swarmpy.model.copy_check import CopyCheck
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.copy_check import CopyCheck
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.status import to_error
 from swarmpy.worker.volume.peers import SenderDialer

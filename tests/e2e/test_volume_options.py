@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.volume.mount_syscalls import mounts_below
 from tests.support.container_rig import ContainerRig, RigWorker

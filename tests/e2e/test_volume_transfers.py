@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.storage.volume_transfer import TransferStep
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "rsync")]

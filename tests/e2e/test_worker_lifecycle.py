@@ -11,8 +11,8 @@ import pytest
 
 from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.spec import Healthcheck
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.spec.service_spec import Healthcheck
 from swarmpy.model.states import TaskState
 from swarmpy.worker.dataplane.protocol import Applied
 from swarmpy.worker.task.journal import FileJournal

@@ -11,8 +11,8 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarmpy.model.endpoints import PublishMode, ServicePort
-from swarmpy.model.spec import FileReference, Resources, Ulimit
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
+from swarmpy.model.spec.service_spec import FileReference, Resources, Ulimit
 from swarmpy.model.states import Runtime, TaskState
 from tests.support.dispatcher import service_version
 from tests.support.ports import free_port

@@ -16,7 +16,7 @@ import pytest_asyncio
 
 from scripts.cluster import Node
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import Availability, UpdateOrder
 from tests.support.load import HttpLoad, LoadResult
 from tests.support.swarm import Swarm, query_whoami, whoami_spec, with_env

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.manager.operations.arbiter import CONFLICTS, Hold, Stage, blocker, refuser, rivals
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.reports.operation import Operation, OperationKind
 
 NAMES = st.frozensets(st.sampled_from("ab"))
 WITH_TURNS = (OperationKind.UPGRADE, OperationKind.CONVERSION)

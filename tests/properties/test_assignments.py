@@ -11,10 +11,10 @@ from swarmpy.manager.dispatcher.assignments import AssignmentTracker, TaskTempla
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import AppliedStateView
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.spec import ContainerSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.assignments import Assignment, AssignmentReferences, diff, resolve
 from swarmpy.worker.session.messages import batch_from_proto
 

@@ -11,9 +11,8 @@ import pytest
 
 from swarmpy import units
 from swarmpy.build.dockerfile import image_uses
-from swarmpy.model import constraints
-from swarmpy.model.placeholders import NAMES, expand
-from swarmpy.model.spec import (
+from swarmpy.model.cluster import constraints
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     FileReference,
@@ -31,6 +30,7 @@ from swarmpy.model.spec import (
 )
 from swarmpy.model.states import ModeKind, MountType
 from swarmpy.model.validate import validate_service
+from swarmpy.model.workload.placeholders import NAMES, expand
 from swarmpy.parsing import mounts, ports
 from swarmpy.registry.reference import parse_reference
 from swarmpy.template import TemplateStepBudget

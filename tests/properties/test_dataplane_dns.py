@@ -6,7 +6,7 @@ import dnslib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.view import HostDnsView
 from swarmpy.worker.dataplane.dns.wire import Query

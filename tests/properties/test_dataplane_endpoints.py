@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
+from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.dns.view import HostDnsView
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.endpoints import EndpointTable

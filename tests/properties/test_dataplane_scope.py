@@ -8,7 +8,7 @@ import dnslib
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import EndpointsUpdate, Neighbour, ServiceEndpoint
+from swarmpy.model.networking.endpoints import EndpointsUpdate, Neighbour, ServiceEndpoint
 from swarmpy.worker.dataplane.dns.wire import Query
 from tests.support.dataplane import port, task
 from tests.support.name_resolution import DnsHarness, answer_records, dns_query, neighbour, network, service_on_networks

@@ -22,12 +22,12 @@ from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS, T, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
+from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, IdleAwareLoop, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import EndpointsUpdate, ServiceEndpoint, ServiceNetwork
+from swarmpy.model.networking.endpoints import EndpointsUpdate, ServiceEndpoint, ServiceNetwork
 from swarmpy.worker.network.nft.vip import Vip
 from swarmpy.worker.network.view import NetworkView
 

@@ -9,8 +9,8 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.kernel import ALL, CAPABILITIES, DEFAULT_CAPABILITIES
-from swarmpy.model.spec import ContainerSpec, Isolation, Resources, TaskSpec
+from swarmpy.model.spec.kernel import ALL, CAPABILITIES, DEFAULT_CAPABILITIES
+from swarmpy.model.spec.service_spec import ContainerSpec, Isolation, Resources, TaskSpec
 from swarmpy.worker.oci.capabilities import effective_capabilities
 from swarmpy.worker.oci.command import INIT_TARGET, build_argv, build_env
 from swarmpy.worker.oci.inputs import BindMountSpec, NodeContainerFeatures, OciSpecInputs, TmpfsMountSpec

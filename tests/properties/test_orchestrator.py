@@ -12,8 +12,7 @@ from hypothesis import strategies as st
 
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.restart import MAX_BACKOFF_S, backoff_s
-from swarmpy.model.spec import RestartPolicy, TaskSpec, UpdateConfig
+from swarmpy.model.spec.service_spec import RestartPolicy, TaskSpec, UpdateConfig
 from swarmpy.model.states import (
     Availability,
     FailureAction,
@@ -23,7 +22,8 @@ from swarmpy.model.states import (
     UpdateOrder,
     UpdateState,
 )
-from swarmpy.model.task import Task
+from swarmpy.model.workload.restart import MAX_BACKOFF_S, backoff_s
+from swarmpy.model.workload.task import Task
 from tests.support.cluster import TaskBehavior, node, service_spec
 from tests.support.planning import PlannerHarness
 from tests.support.sampling import min_examples

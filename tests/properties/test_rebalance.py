@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
 from swarmpy.manager.scheduler.moves import compute_moves
 from swarmpy.manager.scheduler.nodes import NodeSet, task_footprint
-from swarmpy.model.service import Move, ServiceVersion
 from swarmpy.model.states import Availability, PlacementStrategy, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Move, ServiceVersion
+from swarmpy.model.workload.task import Task
 from tests.unit.manager.scheduler.test_placement import make_node, make_version
 
 

@@ -20,11 +20,11 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.service import Service
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from tests.support.clock import run_iterations
 from tests.support.store import FakeProposer
 

@@ -10,13 +10,13 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.backups.coverage import coverage
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.backup import BackupPoint, BackupState
-from swarmpy.model.backup_history import current_owner, next_record
-from swarmpy.model.backup_target import Ownership
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.backup import BackupPoint, BackupState
+from swarmpy.model.storage.backup_history import current_owner, next_record
+from swarmpy.model.storage.backup_target import Ownership
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, DATABASE, image
 from tests.sim.test_backups import ACCESS, BY_HAND, scenario

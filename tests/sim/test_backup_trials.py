@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.backups.plan import FIRST_RETRY_S
-from swarmpy.model.backup import BackupWork
+from swarmpy.model.storage.backup import BackupWork
 from swarmpy.reasons import Reason
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.test_backups import BY_HAND, DUMP, EVERY_MINUTE, scenario

@@ -15,13 +15,13 @@ from swarmpy.manager.backups.loop import MAX_NODE_WAIT_S, BackupRunner
 from swarmpy.manager.backups.plan import FIRST_RETRY_S, OVERDUE_AFTER_S, with_work
 from swarmpy.manager.backups.restore_source import LATER_DELAYS_S
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.backup import BackupState, BackupStatus, BackupWork, LostData
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.backup_target import TargetAccess, TargetCredentials
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import Mount, Placement, ServiceMode
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.spec.service_spec import Mount, Placement, ServiceMode
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.backup import BackupState, BackupStatus, BackupWork, LostData
+from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, pack, to_proto
 from swarmpy.security.recovery_key import new_recovery_key

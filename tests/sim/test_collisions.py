@@ -14,14 +14,14 @@ from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.store.tables import BACKUPS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.mesh import MeshPhase, MeshSpec
-from swarmpy.model.operation import Operation
-from swarmpy.model.reboot import RebootStep
-from swarmpy.model.spec import Placement
+from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.cluster.upgrade import UpgradeArchive, UpgradeState
+from swarmpy.model.networking.mesh import MeshPhase, MeshSpec
+from swarmpy.model.reports.operation import Operation
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.service_spec import Placement
 from swarmpy.model.states import Availability, VolumeAffinity
-from swarmpy.model.upgrade import UpgradeArchive, UpgradeState
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.storage.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB

@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import Mount, Placement, Resources, ServiceMode
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.service_spec import Mount, Placement, Resources, ServiceMode
 from swarmpy.model.states import Availability, Defaults, MountType, VolumeAffinity
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import NODE_NAMES

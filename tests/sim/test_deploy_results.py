@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.deploys.results import SILENCE_S
 from swarmpy.manager.store.tables import STACK_DEPLOYS
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutAction
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.states import Availability, FailureAction
+from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.deploys import Deploy, history
 from tests.sim.production.model import ADMIN, DATA, DATABASE, OPERATOR, STACK, WEB, image, initial_spec

@@ -12,10 +12,9 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.image_volumes import volume_name
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import (
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     Healthcheck,
@@ -28,6 +27,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Availability, Defaults, MountType, UpdateState, VolumeAffinity
+from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.health.probe import ProbeResult
 from tests.sim.production.checked_worker import READINESS_COMMAND, CheckedWorker

@@ -9,10 +9,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.backups.coverage import coverage
 from swarmpy.manager.store.tables import BACKUPS, SERVICES
-from swarmpy.model.image_volumes import for_one_replica, volume_name, with_image_volumes
 from swarmpy.model.old_formats import legacy_volumes
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import Availability, Defaults, FailureAction, UpdateState
+from swarmpy.model.storage.image_volumes import for_one_replica, volume_name, with_image_volumes
 from tests.sim import test_companions
 from tests.sim.production import model as shop
 from tests.sim.production.model import ADMIN, DATABASE, STACK

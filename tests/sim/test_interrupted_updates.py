@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.replicas import count_replicas
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model.restart import exited_on_its_own
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.spec import RestartPolicy, UpdateConfig
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import RestartPolicy, UpdateConfig
 from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateOrder
+from swarmpy.model.workload.restart import exited_on_its_own
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, image
 from tests.sim.test_program_faults import APP, START_FIRST, app, scenario

@@ -9,17 +9,17 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.results import STAGING_TIMEOUT_S
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, STAGED_SERVICES, TASKS, TOKENS
-from swarmpy.model.access import NO_QUOTA, Grant, Quota, Role, Token
-from swarmpy.model.deploy_report import describe_changes
-from swarmpy.model.deploy_run import MAX_STAGED_SERVICES
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.issues import Condition
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.second_tries import EARLY_S
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
+from swarmpy.model.access.users import NO_QUOTA, Grant, Quota, Role, Token
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.deploys.deploy_report import describe_changes
+from swarmpy.model.deploys.deploy_run import MAX_STAGED_SERVICES
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
 from swarmpy.model.states import HealthAction
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.second_tries import EARLY_S
 from tests.sim.production.model import ADMIN, OPERATOR
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import APP, Releases, service

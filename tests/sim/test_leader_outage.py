@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, WEB, image
 from tests.sim.production.shop import Shop, scenario

@@ -12,17 +12,17 @@ from swarmpy.manager.alerts.mesh import TURN_STUCK_S
 from swarmpy.manager.mesh.conversion_loop import GRACE_S
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.issues import Condition
-from swarmpy.model.mesh import MeshDriver, MeshImpact, MeshPhase, MeshSpec, MeshStatus
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Capability, Node, NodeSpec
-from swarmpy.model.ping import PingResult, PingStatus
-from swarmpy.model.reboot import RebootStep
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.spec import EndpointSpec, Placement, PortSpec, ServiceMode
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Capability, Node, NodeSpec
+from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.mesh import MeshDriver, MeshImpact, MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.networking.ping import PingResult, PingStatus
+from swarmpy.model.spec.service_spec import EndpointSpec, Placement, PortSpec, ServiceMode
 from swarmpy.model.states import ModeKind, NodeRole, NodeState
+from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Placement, ServiceMode
+from swarmpy.model.spec.service_spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeRole, VolumeAffinity
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.model import ADMIN, DATABASE, DEPLOYER, OPERATOR, QUORUM, WEB

@@ -17,12 +17,12 @@ from swarmpy.manager.alerts.operations import LONG_WAIT_S, UNFINALIZED_UPGRADE_S
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.backups import plan
 from swarmpy.manager.store.tables import UPGRADES
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.backup import BackupWork
-from swarmpy.model.issues import ClusterIssue, Condition
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, UpgradeState
 from swarmpy.model.states import Availability
-from swarmpy.model.upgrade import UPGRADE_ID, UpgradeState
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.storage.backup import BackupWork
+from swarmpy.model.storage.volume_transfer import TransferStep
 from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, QUORUM
 from tests.sim.test_backups import DUMP, WAL
 from tests.sim.test_collisions import CollisionWorld

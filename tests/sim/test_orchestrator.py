@@ -20,10 +20,10 @@ from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.service import version_id
-from swarmpy.model.spec import Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.spec.service_spec import Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import version_id
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import ControlLoop, FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store

@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from swarmpy import __version__
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.view import cluster_spec
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import OmittedSettings, Placement, ServiceMode
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.service_spec import OmittedSettings, Placement, ServiceMode
 from swarmpy.model.states import ModeKind, RunState, UpdateState, VolumeAffinity
 from swarmpy.reasons import Reason
 from tests.sim.production.model import image

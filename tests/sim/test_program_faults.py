@@ -16,13 +16,11 @@ from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.hook import HookState
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.issues import Condition
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
     Mount,
@@ -46,7 +44,9 @@ from swarmpy.model.states import (
     UpdateState,
     VolumeAffinity,
 )
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import NODE_NAMES, simulated_cluster
 from tests.sim.production.model import ADMIN, Model, image

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, image

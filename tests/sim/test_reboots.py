@@ -10,13 +10,13 @@ from swarmpy.manager.alerts.issues import REBOOT_STUCK_S
 from swarmpy.manager.reboots.plan import ORDER_TIMEOUT_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.upgrades import requests
-from swarmpy.model.issues import Condition
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.reboot import RebootStep
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.spec import Placement, ServiceMode
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
+from swarmpy.model.spec.service_spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
+from swarmpy.model.workload.rollout_status import RolloutStage
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
 from tests.sim.production.model import ADMIN, DATABASE, DEPLOYER, OPERATOR, QUORUM, WEB

@@ -6,16 +6,16 @@ from msgspec.structs import replace
 from swarmpy.manager.deploys import applying, undoing
 from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
-from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
-from swarmpy.model.deploy_run import DeployEventKind
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S, RolloutPolicy
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.run_once import with_restart_condition
-from swarmpy.model.spec import EndpointSpec, OmittedSettings, PortSpec, ServiceMode, UpdateConfig
+from swarmpy.model.deploys.deploy_run import DeployEventKind
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S, RolloutPolicy
+from swarmpy.model.spec.service_spec import EndpointSpec, OmittedSettings, PortSpec, ServiceMode, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, RestartCondition, TaskState
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.run_once import with_restart_condition
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.sim.production.model import ADMIN
 from tests.sim.production.shop import scenario

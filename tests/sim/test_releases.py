@@ -27,15 +27,10 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.absence import JOB_WAIT_S
-from swarmpy.model.analysis import Analysis, AnalysisVerdict
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.rollout_progress import is_withheld, rollout_stage
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     PortSpec,
@@ -45,7 +40,12 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import JOB_WAIT_S
+from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.workload.rollout_progress import is_withheld, rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops
 from tests.support.store import put, running_store

@@ -7,9 +7,9 @@ from msgspec.structs import replace
 from swarmpy.manager.backups.coverage import data_in_use
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.volumes.users import data_nodes
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.spec import Placement
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.service_spec import Placement
 from swarmpy.model.states import Availability, Defaults, VolumeAffinity
 from tests.sim.production.model import ADMIN, DATABASE, initial_spec
 from tests.sim.test_transfers import DATA, World, scenario

@@ -9,8 +9,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import Defaults, MountType
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import MANAGER, SimulatedCluster, simulated_cluster

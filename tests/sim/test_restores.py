@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups.restore_source import DEPLOY_TIMEOUT_S
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
-from swarmpy.model.issues import Condition
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Placement
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.service_spec import Placement
 from swarmpy.model.states import NodeState, VolumeAffinity
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.model import ADMIN, DATABASE, SECRET, WEB
 from tests.sim.test_backups import DUMP, BackupWorld, scenario

@@ -7,13 +7,13 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.second_tries import find_moved_starts
-from swarmpy.model.spec import OmittedSettings, ServiceMode, UpdateConfig
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import OmittedSettings, ServiceMode, UpdateConfig
 from swarmpy.model.states import Availability, Defaults, UpdateOrder
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.second_tries import find_moved_starts
 from tests.sim.production.cluster import MANAGER
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import Releases, service

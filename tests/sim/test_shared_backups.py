@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.backups.coverage import coverage
-from swarmpy.model.backup import BackupState, BackupStatus
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.spec import Placement
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.service_spec import Placement
+from swarmpy.model.storage.backup import BackupState, BackupStatus
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.test_backups import BY_HAND, DUMP, WAL, scenario, world  # noqa: F401 (a fixture)

@@ -7,10 +7,10 @@ import random
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
+from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.model import ADMIN, image

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.issues import Condition
-from swarmpy.model.node import AbsenceCause
-from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.node import AbsenceCause
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode, ServiceSpec
 from swarmpy.model.states import Availability, ModeKind, NodeState, RestartCondition
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model.deploys import DeployResult
+from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.states import RestartCondition, RunState, TaskState
 from swarmpy.stack.plan import RESTART_TIMEOUT_S
 from tests.sim.production.shop import scenario

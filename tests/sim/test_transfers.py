@@ -12,10 +12,10 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.transfers.loop import START_TIMEOUT_S
-from swarmpy.model.spec import Mount, Placement, RestartPolicy, ServiceMode
+from swarmpy.model.spec.service_spec import Mount, Placement, RestartPolicy, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, RestartCondition, TaskState
 from swarmpy.model.states import VolumeAffinity as Affinity
-from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.cluster import MANAGER, NODE_NAMES, simulated_cluster

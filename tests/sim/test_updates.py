@@ -10,15 +10,15 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.tables import TOKENS
-from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.deploy_report import describe_changes
-from swarmpy.model.deploy_run import DeployEventKind
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.spec import Mount, NetworkAttachment, Placement, ServiceMode
+from swarmpy.model.access.users import Grant, Role, Token
+from swarmpy.model.deploys.deploy_report import describe_changes
+from swarmpy.model.deploys.deploy_run import DeployEventKind
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.service_spec import Mount, NetworkAttachment, Placement, ServiceMode
 from swarmpy.model.states import ModeKind, MountType, TaskState
-from swarmpy.model.volume_transfer import TransferStep
+from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.policy import PACKAGE, policy_of
 from tests.sim import test_transfers

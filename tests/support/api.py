@@ -20,11 +20,11 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
-from swarmpy.model.node import Node
-from swarmpy.model.service import RegistryAuth, Service
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import ContainerSpec, EndpointSpec, PortSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole, Runtime
+from swarmpy.model.workload.service import RegistryAuth, Service
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import fill, from_proto, to_proto
 from swarmpy.security.x509 import new_root

@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
-from swarmpy.model.spec import NetworkAttachment, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkRow, NetworkSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import NetworkAttachment, TaskSpec
+from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher

@@ -9,7 +9,7 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol, Backend, HostPort, ServicePort
+from swarmpy.model.networking.endpoints import AppProtocol, Backend, HostPort, ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.balancer import LoadBalancer
 from tests.support.clock import FakeClock

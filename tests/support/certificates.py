@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from swarmpy.manager.api.payloads import encrypt_if_secret
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.security.x509 import certificate_builder, load_root_key
 from tests.support.store import put
 

@@ -23,14 +23,14 @@ from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.job import append_run
-from swarmpy.model.node import Capability, Node, NodeAbsence, NodeDescription, NodeSpec
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
-from swarmpy.model.spec import ContainerSpec, Healthcheck, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeAbsence, NodeDescription, NodeSpec
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import append_run
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus, version_id
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 

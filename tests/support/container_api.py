@@ -14,7 +14,7 @@ from typing import cast
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.event_bus import EventBus
-from swarmpy.model.node import Platform
+from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Runtime
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timers

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import structlog
 
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from tests.support.container_rig import RigWorker
 from tests.support.container_tasks import task
 

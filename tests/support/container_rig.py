@@ -19,9 +19,9 @@ import msgspec
 from scripts.cluster import until
 from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import NodeConfigFile
-from swarmpy.model.node import Platform
+from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers

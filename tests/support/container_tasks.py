@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, Final
 
-from swarmpy.model.endpoints import ServicePort
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import NO_RESOURCES, ContainerSpec, NetworkAttachment, Resources, TaskSpec
+from swarmpy.model.networking.endpoints import ServicePort
+from swarmpy.model.spec.service_spec import NO_RESOURCES, ContainerSpec, NetworkAttachment, Resources, TaskSpec
 from swarmpy.model.states import Runtime
+from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.worker.assignments import Assignment
 
 IMAGE: Final = "web:1"

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Container, Event, Mount, Process, ProcessExit, ProcessStatus, TaskExit

@@ -42,22 +42,22 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, TABLES, TASKS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens
-from swarmpy.model.config import Config
-from swarmpy.model.desired_slots import desired_node_ids
-from swarmpy.model.endpoints import HostPort, SmokeTest
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.network import Network, NetworkAddress
-from swarmpy.model.node import Capability, ManagerStatus, Node, NodeDescription, NodeSpec, Platform
-from swarmpy.model.rollout_progress import is_update_open
-from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Move, Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import Resources, ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens
+from swarmpy.model.cluster.node import Capability, ManagerStatus, Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.networking.endpoints import HostPort, SmokeTest
+from swarmpy.model.networking.network import Network, NetworkAddress
+from swarmpy.model.placement.desired_slots import desired_node_ids
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.spec.service_spec import Resources, ServiceSpec
 from swarmpy.model.states import Defaults, NodeRole, NodeState, RunState, TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.workload.rollout_progress import is_update_open
+from swarmpy.model.workload.rollout_status import RolloutStatus
+from swarmpy.model.workload.service import Move, Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import fill
 from tests.support.clock import FakeClock, IdleAwareLoop

@@ -8,9 +8,17 @@ import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import precondition
-from swarmpy.model.cluster import ClusterSpec, RootCA
-from swarmpy.model.mesh import MeshDriver, MeshImpact, MeshNodeImpact, MeshPhase, MeshReport, MeshSpec, MeshStatus
-from swarmpy.model.node import NodeMesh, NodeSecurity
+from swarmpy.model.cluster.cluster import ClusterSpec, RootCA
+from swarmpy.model.cluster.node import NodeMesh, NodeSecurity
+from swarmpy.model.networking.mesh import (
+    MeshDriver,
+    MeshImpact,
+    MeshNodeImpact,
+    MeshPhase,
+    MeshReport,
+    MeshSpec,
+    MeshStatus,
+)
 from swarmpy.model.states import NodeState
 from swarmpy.model.validate.mesh import with_free_range
 from swarmpy.rpc.convert import fill, from_proto, to_proto

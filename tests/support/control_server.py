@@ -34,11 +34,11 @@ from swarmpy.manager.api.host_paths import HostPathsServicer
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.store.tables import STACK_DEPLOYS
-from swarmpy.model.adoption import NodeSurvey, SurveyQuery
-from swarmpy.model.host_paths import FoundPaths
+from swarmpy.model.cluster.node import NodeSpec
+from swarmpy.model.deploys.adoption import NodeSurvey, SurveyQuery
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
-from swarmpy.model.node import NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.model.storage.host_paths import FoundPaths
 from swarmpy.reasons import Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import fill, from_proto

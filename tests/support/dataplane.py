@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TypeVar
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     AppProtocol,
     Backend,
     HostPort,

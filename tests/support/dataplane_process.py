@@ -11,7 +11,7 @@ from pathlib import Path
 
 from scripts.cluster import until
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.protocol import Applied, Hello
 from tests.support.ports import free_port

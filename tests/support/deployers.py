@@ -13,13 +13,13 @@ from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.allowlist.exceptions import parse_allow
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Isolation, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Isolation, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole
 from tests.support.api import api
 from tests.support.clock import FakeClock

@@ -12,11 +12,11 @@ from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, payloads_pb2, payloads_pb2_grpc, types_pb2
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate, HostPort, ServicePort, Transport
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.spec import ContainerSpec, LogDriver, Resources, TaskSpec
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate, HostPort, ServicePort, Transport
+from swarmpy.model.spec.service_spec import ContainerSpec, LogDriver, Resources, TaskSpec
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.status import STATUS, to_metadata
 

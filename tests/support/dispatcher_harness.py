@@ -24,12 +24,12 @@ from swarmpy.manager.dispatcher.servicer import DispatcherServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.node import Capability, Node, NodeDescription
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState, TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task, TaskStatus
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import COMMON, unix_channel
 from swarmpy.rpc.server import AuthAndErrorInterceptor

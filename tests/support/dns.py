@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dnslib
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from tests.support.dataplane import service, task

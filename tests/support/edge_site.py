@@ -8,7 +8,7 @@ from pathlib import Path
 
 import grpc
 
-from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from tests.support.edge import LOCALHOST, TARGET, EdgeRig, backend, self_signed, trusting
 
 HOST = "shop.test"

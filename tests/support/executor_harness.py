@@ -11,7 +11,7 @@ from pathlib import Path
 
 from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.daemon.node_file import NodeConfigFile
-from swarmpy.model.node import Platform
+from swarmpy.model.cluster.node import Platform
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from swarmpy.worker.containerd.types import Mount

@@ -13,7 +13,7 @@ from typing import Final
 import msgspec
 
 from scripts.cluster import Cluster
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 
 SLOW_HEARTBEAT_SPEC: Final = ClusterSpec(heartbeat_period_s=20.0)
 FAST_HEARTBEAT_S: Final = 1.0

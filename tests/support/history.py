@@ -8,9 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.spec import (
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     EndpointSpec,
@@ -20,6 +19,7 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import UpdateStatus
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.support.api import api
 from tests.support.store import put

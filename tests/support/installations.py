@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import ROOT, Cluster, Network, Node, until
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.provision.archive import Manifest, pack, read_archive
 from swarmpy.provision.assembly.contents import UNIT, launchers
 

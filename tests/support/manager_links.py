@@ -12,7 +12,7 @@ from swarmpy.manager.membership.links import PROBE_TIMEOUT_S, LinkMonitor
 from swarmpy.manager.raft.settings import RaftThreadConfig
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model import features
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
 from swarmpy.model.states import NodeRole
 from tests.support.clock import FakeClock
 from tests.support.raft_net import RaftNetwork

@@ -9,8 +9,8 @@ from typing import Final
 from scripts.cluster import Cluster, Node, until
 from swarmpy.client import TaskFilter
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import ManagerStatus
-from swarmpy.model.node import Node as NodeRow
+from swarmpy.model.cluster.node import ManagerStatus
+from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import TaskState
 
 TIMEOUT_S: Final = 60.0

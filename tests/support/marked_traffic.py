@@ -20,8 +20,8 @@ from typing import Final
 
 from scripts.cluster import Cluster, Namespaces, Node, until
 from swarmpy.client import TaskFilter
-from swarmpy.model.mesh import DEFAULT_MESH_PORT
-from swarmpy.model.task import Task
+from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.machine.namespace import open_in
 from tests.support import echo_server
 

@@ -8,8 +8,8 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 
 import dnslib
 
-from swarmpy.model.endpoints import EndpointsUpdate, Neighbour, ServiceEndpoint, ServiceNetwork, ServicePort
-from swarmpy.model.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.endpoints import EndpointsUpdate, Neighbour, ServiceEndpoint, ServiceNetwork, ServicePort
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.worker.dataplane.dns.responder import MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.scope import make_view
 from swarmpy.worker.dataplane.dns.wire import Query

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 
 from swarmpy.clock import Clock, SystemClock
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Availability
 from swarmpy.worker.membership.new_cluster import NewClusterState, create_cluster_state
 

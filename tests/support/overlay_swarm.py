@@ -20,11 +20,18 @@ from msgspec.structs import replace
 from scripts.cluster import STOP_TASKS, Namespaces, Network, Node
 from swarmpy.clock import SystemClock
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.network import NetworkAddress, NetworkSpec
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.networking.network import NetworkAddress, NetworkSpec
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    NetworkAttachment,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import Runtime
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.instance import containerd_namespace, read_containerd_instance
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER

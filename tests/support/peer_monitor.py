@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from swarmpy.aio.repeat import Step
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock

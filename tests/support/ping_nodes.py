@@ -7,8 +7,8 @@ from typing import Any
 from msgspec.structs import replace
 
 from swarmpy import __version__
-from swarmpy.model.mesh import MeshReport
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeMesh, NodeSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeMesh, NodeSpec
+from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.states import NodeState
 
 

@@ -26,17 +26,17 @@ from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.manager.store.rows import TableRows
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TABLES, TASKS, T, Table
 from swarmpy.model import features
-from swarmpy.model.analysis import Analysis, AnalysisVerdict
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.job import append_run
-from swarmpy.model.rollout_progress import is_withheld
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus, version_id
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.task import Task
-from swarmpy.model.template import target_ports
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.job import append_run
+from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus, version_id
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import target_ports
 from tests.support.cluster import FakeWorkers, Script, random_source
 
 

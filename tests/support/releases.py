@@ -2,10 +2,10 @@
 
 from msgspec.structs import replace
 
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutAction, RolloutRequest, RolloutStage, RolloutStatus
-from swarmpy.model.service import UpdateStatus
+from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest, RolloutStage, RolloutStatus
+from swarmpy.model.workload.service import UpdateStatus
 
 
 def with_canary(service, stage=RolloutStage.AWAITING_PROMOTION, *, since=1.0, **policy):

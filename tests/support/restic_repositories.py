@@ -19,7 +19,7 @@ from typing import Final
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
-from swarmpy.model.backup_target import TargetAccess
+from swarmpy.model.storage.backup_target import TargetAccess
 from swarmpy.restic.process import repository_url
 from swarmpy.security.recovery_key import repository_access
 

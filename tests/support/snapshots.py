@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
-from swarmpy.model.cluster import Cluster, RootCA
+from swarmpy.model.cluster.cluster import Cluster, RootCA
 from swarmpy.snapshot.format import SnapshotEncoder, SnapshotHeader
 
 CLUSTER: Final = Cluster(

@@ -23,9 +23,9 @@ import msgspec
 from scripts.cluster import ROOT, STOP_TASKS, Cluster, Network, Node, until
 from swarmpy.client import ListedService, TaskFilter
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.node import Node as NodeRow
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.node import Node as NodeRow
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Healthcheck,
@@ -37,7 +37,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Availability, NodeState, Runtime, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 
 WHOAMI: Final = (sys.executable, str(ROOT / "examples" / "whoami.py"))

@@ -13,7 +13,7 @@ from urllib.parse import urlsplit
 
 from msgspec.structs import replace
 
-from swarmpy.model.backup_target import TargetAccess
+from swarmpy.model.storage.backup_target import TargetAccess
 from swarmpy.worker.machine.namespace import open_in
 
 

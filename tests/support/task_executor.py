@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping
 
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import (
     ExecutorListener,

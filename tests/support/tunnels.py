@@ -29,7 +29,7 @@ from swarmpy.manager.api.tunnels.registry import TunnelRegistry, TunnelsServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.rpc.dial import SERVER, manager_channel, unix_channel
 from swarmpy.rpc.handler_table import HandlerTable

@@ -12,8 +12,8 @@ from typing import Final, Self
 import msgspec
 
 from scripts.cluster import Node
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.spec import PortSpec, ServiceSpec, UpdateConfig
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec, UpdateConfig
 from tests.support.swarm import TARGET, Swarm, process_spec, with_env
 
 RESPONSE_TIMEOUT_S: Final = 10.0

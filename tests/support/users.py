@@ -46,15 +46,15 @@ from swarmpy.manager.deploys.loop import DeployController
 from swarmpy.manager.deploys.ordering import track_deploys
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES
 from swarmpy.model import features
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.adoption import NodeSurvey
-from swarmpy.model.cluster import Cluster, RootCA
-from swarmpy.model.host_paths import FoundPaths
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.smoke_test import NO_RESPONSE
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.cluster import Cluster, RootCA
+from swarmpy.model.deploys.adoption import NodeSurvey
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import UpdateState
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.storage.host_paths import FoundPaths
+from swarmpy.model.workload.service import UpdateStatus
+from swarmpy.model.workload.smoke_test import NO_RESPONSE
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.security.x509 import new_root

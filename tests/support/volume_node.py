@@ -7,8 +7,8 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from swarmpy.clock import Clock
-from swarmpy.model.node import Platform
-from swarmpy.model.spec import Mount
+from swarmpy.model.cluster.node import Platform
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Process, ProcessStatus

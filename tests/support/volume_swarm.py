@@ -13,10 +13,10 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.spec import Mount, Placement, Resources, UpdateConfig
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.spec.service_spec import Mount, Placement, Resources, UpdateConfig
 from swarmpy.model.states import Availability, Defaults, MountType, UpdateOrder, VolumeAffinity
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, finalize_upgrade, random_source, run_control_loops, service_spec
 from tests.support.store import put, running_store

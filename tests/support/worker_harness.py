@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.model.service import ServiceVersion
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import TaskStatus
 from tests.support.dispatcher import FakeDispatcher, service_version
 from tests.support.task_host_process import TaskHostProcess
 from tests.support.worker_parts import WorkerParts

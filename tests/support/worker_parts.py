@@ -12,7 +12,7 @@ import grpc.aio
 
 from scripts.cluster.callbacks import IGNORE_NODE_UPDATES
 from swarmpy.clock import SystemClock
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import Runtime
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.dataplane.protocol import Applied, Counters, Hello

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.api.v1.task_access_pb2 import DialMessage
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.tcp_relay import Send, relay
 from swarmpy.worker.machine.namespace import open_in

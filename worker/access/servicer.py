@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import invalid, precondition
 from swarmpy.ids import short_id
 from swarmpy.model.states import Runtime
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles

@@ -14,11 +14,11 @@ from msgspec.structs import replace
 
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
-from swarmpy.model import adoption as model
-from swarmpy.model.engines import is_database_path
-from swarmpy.model.mounts import normalize_path
-from swarmpy.model.unsaved_files import with_path
-from swarmpy.model.volume import ANONYMOUS, LOCAL
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.storage.engines import is_database_path
+from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.unsaved_files import with_path
+from swarmpy.model.storage.volume import ANONYMOUS, LOCAL
 from swarmpy.worker.adoption import host
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 from swarmpy.worker.machine.dockerd import container_name

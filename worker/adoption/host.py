@@ -15,8 +15,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES
 from swarmpy.linux import proc
-from swarmpy.model.adoption import PathContents
-from swarmpy.model.engines import THUMBNAIL_CACHE
+from swarmpy.model.deploys.adoption import PathContents
+from swarmpy.model.storage.engines import THUMBNAIL_CACHE
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))

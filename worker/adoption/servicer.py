@@ -20,9 +20,9 @@ from swarmpy.api.v1 import adoptions_pb2_grpc
 from swarmpy.client.adoptions import pack, unpack
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model import adoption as model
-from swarmpy.model.volume import is_volume_name
-from swarmpy.model.volume_transfer import TRANSFER_LABEL
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.storage.volume import is_volume_name
+from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.adoption import host
 from swarmpy.worker.adoption.docker import DockerState

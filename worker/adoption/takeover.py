@@ -24,8 +24,8 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import sync_file_system
 from swarmpy.ids import new_id
-from swarmpy.model.adoption import TRANSFER_ID, Adoption, DataCopy, OldContainer, Takeover, TakeoverProgress
-from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_name
+from swarmpy.model.deploys.adoption import TRANSFER_ID, Adoption, DataCopy, OldContainer, Takeover, TakeoverProgress
+from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL, replaced_name, staging_name
 from swarmpy.units import human_bytes
 from swarmpy.worker.adoption.docker import DockerState
 from swarmpy.worker.adoption.host import find_writers

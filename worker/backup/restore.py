@@ -10,7 +10,7 @@ from typing import Final, NoReturn
 from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import precondition
-from swarmpy.model.backup import BackupPoint
+from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.restic.repository import Repository
 from swarmpy.units import human_bytes
 from swarmpy.worker.backup.confine import confined_to

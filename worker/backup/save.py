@@ -11,9 +11,9 @@ from typing import Final
 
 from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.backup import SavedBackup
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.container import Container
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.spec.container import Container
+from swarmpy.model.storage.backup import SavedBackup
 from swarmpy.restic.repository import Repository
 from swarmpy.units import format_duration
 from swarmpy.worker.backup.commands import run_dump

@@ -20,10 +20,10 @@ from swarmpy.api.v1 import backups_pb2_grpc
 from swarmpy.clock import Clock
 from swarmpy.errors import precondition
 from swarmpy.ids import new_id
-from swarmpy.model.backup import BackupPoint, select_point
-from swarmpy.model.backup_history import without_other_swarms
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.storage.backup import BackupPoint, select_point
+from swarmpy.model.storage.backup_history import without_other_swarms
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.restic.lock import RepositoryLock
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.worker.machine.host import NodeEnvironment

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.daemon.node_file import NAME, NodeConfigFile
 from swarmpy.errors import precondition
-from swarmpy.model.node import RUNC, RUNTIME_PREFIX
+from swarmpy.model.cluster.node import RUNC, RUNTIME_PREFIX
 from swarmpy.parsing.gpus import NVIDIA
 from swarmpy.worker.containerd.types import RUNC as RUNC_SHIM
 

@@ -11,8 +11,8 @@ from typing import Final
 
 from swarmpy.daemon.client import connect_nonblocking
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.stats_report import Traffic
-from swarmpy.model.version_counts import VersionCounts, merge_counts
+from swarmpy.model.reports.stats_report import Traffic
+from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.protocol import (
     Applied,
     ClientWaiting,

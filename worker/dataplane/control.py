@@ -16,7 +16,7 @@ import msgspec
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate, decoder
+from swarmpy.model.networking.endpoints import EndpointsUpdate, decoder
 from swarmpy.worker.dataplane.protocol import (
     Applied,
     ClientWaiting,

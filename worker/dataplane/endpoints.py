@@ -10,7 +10,7 @@ from operator import attrgetter
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
+from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.neighbours import NO_NEIGHBOUR_CHANGES, NeighbourChanges, NeighbourTable
 from swarmpy.worker.dataplane.reachability import avoided_backends, is_named
 

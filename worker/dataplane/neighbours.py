@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from swarmpy.model.endpoints import EndpointsUpdate, Neighbour
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.endpoints import EndpointsUpdate, Neighbour
+from swarmpy.model.networking.network import NetworkRow
 
 
 class NeighbourChanges(NamedTuple):

@@ -13,8 +13,8 @@ from typing import Final, Generic, TypeVar
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.stats_report import Traffic
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.stats_report import Traffic
+from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.worker.dataplane.proxy.api import TrafficCounterRow, TransportName
 
 MAX_FRAME_BYTES: Final = 256 * 1024 * 1024
@@ -39,7 +39,7 @@ class Configure(Message, frozen=True):
 
 
 class Endpoints(Message, frozen=True):
-    """A manager's encoded `swarmpy.model.endpoints.EndpointsUpdate`, forwarded unchanged."""
+    """A manager's encoded `swarmpy.model.networking.endpoints.EndpointsUpdate`, forwarded unchanged."""
 
     payload: bytes
 

@@ -18,7 +18,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
-from swarmpy.model.endpoints import Backend, Neighbour, TargetPort
+from swarmpy.model.networking.endpoints import Backend, Neighbour, TargetPort
 
 
 def avoided_backends(

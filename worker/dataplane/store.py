@@ -14,7 +14,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.model.base import Model
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 
 WRITE_INTERVAL_S: Final = 1.0

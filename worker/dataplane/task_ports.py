@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Protocol
 
-from swarmpy.model.endpoints import Backend, HostPort, PublishMode, ServiceEndpoint, ServicePort, Transport
+from swarmpy.model.networking.endpoints import Backend, HostPort, PublishMode, ServiceEndpoint, ServicePort, Transport
 from swarmpy.worker.dataplane.listeners import ListenerSpec, ListenerSpecs
 from swarmpy.worker.dataplane.protocol import NodePort, TaskNamespace
 from swarmpy.worker.dataplane.proxy.api import ListenKey

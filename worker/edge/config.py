@@ -10,8 +10,8 @@ from string import Template
 from typing import Final, NamedTuple
 
 from swarmpy.daemon import haproxy
-from swarmpy.model.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
-from swarmpy.model.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
+from swarmpy.model.networking.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
+from swarmpy.model.networking.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
 
 MAX_ROUTES: Final = 1024
 """HAProxy cannot add backends at run time, so two backends of 10 kB each are preallocated per possible route."""

@@ -28,7 +28,7 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final
 
-from swarmpy.model.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.worker.edge.config import MAX_ROUTES, RouteOptions, Site
 from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_address
 from typing import Final, NamedTuple
 
-from swarmpy.model.endpoints import Backend, TargetPort, backends_for
-from swarmpy.model.weights import task_weights
+from swarmpy.model.networking.endpoints import Backend, TargetPort, backends_for
+from swarmpy.model.networking.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
 from swarmpy.worker.edge.maps import (

@@ -24,8 +24,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
 from swarmpy.linux.interface_addresses import lasting_addresses
-from swarmpy.model.adoption import SERVER_GUIDE
-from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
+from swarmpy.model.deploys.adoption import SERVER_GUIDE
+from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.admission import ADMISSION_MAPS

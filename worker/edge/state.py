@@ -11,7 +11,7 @@ import structlog
 
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.model.base import Model
-from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec, RouteSpec
+from swarmpy.model.networking.route import DEFAULT_EDGE, EdgeSpec, RouteSpec
 from swarmpy.rpc.convert import from_proto
 
 log = structlog.get_logger()

@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarmpy.model.stats_report import RouteCounts, Traffic
+from swarmpy.model.reports.stats_report import RouteCounts, Traffic
 from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
 

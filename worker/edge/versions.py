@@ -10,8 +10,8 @@ from collections import deque
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from swarmpy.model.endpoints import Backend
-from swarmpy.model.version_counts import VersionCounts, merge_counts
+from swarmpy.model.networking.endpoints import Backend
+from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
 

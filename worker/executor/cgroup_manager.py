@@ -17,9 +17,9 @@ from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import from_docker_id, to_docker_id
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import ID_LENGTH
-from swarmpy.model.kernel import MEMORY_CGROUP_FIX
-from swarmpy.model.node import Capability
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.worker.executor.cgroups import (
     CONTROLLER_BY_CAPABILITY,
     CgroupHierarchy,

@@ -8,8 +8,8 @@ from pathlib import Path
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy.model.node import Capability
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.spec.service_spec import Resources
 
 CONTROLLER_BY_CAPABILITY: Final[Mapping[Capability, str]] = MappingProxyType(
     {Capability.LIMIT_MEMORY: "memory", Capability.LIMIT_CPU: "cpu", Capability.LIMIT_PIDS: "pids"}

@@ -14,11 +14,11 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import invalid, not_supported, precondition
-from swarmpy.model import network
-from swarmpy.model.endpoints import HostPort, ServicePort, Transport
-from swarmpy.model.kernel import ULIMITS
-from swarmpy.model.payloads import mounted_files
-from swarmpy.model.spec import Ulimit
+from swarmpy.model.networking import network
+from swarmpy.model.networking.endpoints import HostPort, ServicePort, Transport
+from swarmpy.model.spec.kernel import ULIMITS
+from swarmpy.model.spec.payloads import mounted_files
+from swarmpy.model.spec.service_spec import Ulimit
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER

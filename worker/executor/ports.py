@@ -19,7 +19,7 @@ from typing import Final
 from swarmpy.addresses import PROBE_PORTS, TASK_PORTS
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, HostPort, PublishMode, ServicePort, Transport
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, HostPort, PublishMode, ServicePort, Transport
 from swarmpy.model.states import enum_name
 from swarmpy.reasons import Reason
 

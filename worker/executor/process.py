@@ -15,7 +15,7 @@ from msgspec import structs
 
 from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.ids import short_id
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_disk_write, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager

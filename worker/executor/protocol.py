@@ -9,7 +9,7 @@ from typing import Protocol
 
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.linux.signals import name_of, parse_signal
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.health.checks import HealthCheckConfig, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult

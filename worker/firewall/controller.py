@@ -10,9 +10,9 @@ import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServicePort
-from swarmpy.model.firewall import FirewallReport, FirewallSettings, PortRule
-from swarmpy.model.mesh import MeshConfig
+from swarmpy.model.cluster.firewall import FirewallReport, FirewallSettings, PortRule
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServicePort
+from swarmpy.model.networking.mesh import MeshConfig
 from swarmpy.worker.firewall import plan
 from swarmpy.worker.firewall.plan import NeededRules
 from swarmpy.worker.firewall.rules import NodeUfwRules

@@ -13,7 +13,7 @@ from typing import Final
 from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from swarmpy.model.firewall import SAVED_RULES_PROGRAM, PortRule
+from swarmpy.model.cluster.firewall import SAVED_RULES_PROGRAM, PortRule
 from swarmpy.worker.firewall.other_programs import VPN_SERVERS
 from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment

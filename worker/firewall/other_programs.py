@@ -19,7 +19,7 @@ import re
 from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from typing import Final, NamedTuple
 
-from swarmpy.model.firewall import PortRule
+from swarmpy.model.cluster.firewall import PortRule
 from swarmpy.worker.firewall.plan import (
     KEPT_COMMENT,
     OWN_COMMENT,

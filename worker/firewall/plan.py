@@ -19,9 +19,16 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from swarmpy.addresses import ECHO_PORT
-from swarmpy.model.endpoints import HostPort, NodeAddress, PublishMode, ServicePort, Transport
-from swarmpy.model.firewall import FirewallSettings, PortRule, exposes_database, manager_rule, peer_rules, tunnel_rule
-from swarmpy.model.mesh import MeshConfig
+from swarmpy.model.cluster.firewall import (
+    FirewallSettings,
+    PortRule,
+    exposes_database,
+    manager_rule,
+    peer_rules,
+    tunnel_rule,
+)
+from swarmpy.model.networking.endpoints import HostPort, NodeAddress, PublishMode, ServicePort, Transport
+from swarmpy.model.networking.mesh import MeshConfig
 from swarmpy.worker.machine.ufw import UfwRule
 
 OWN_COMMENT: Final = "swarmpy"

@@ -6,8 +6,8 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 
-from swarmpy.model.check_context import CheckContext
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.workload.check_context import CheckContext
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult
 

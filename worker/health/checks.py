@@ -11,8 +11,8 @@ from typing import Final
 from msgspec.structs import replace as replace_struct
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.endpoints import HostPort, TargetPort, Transport
-from swarmpy.model.spec import ContainerSpec, Healthcheck
+from swarmpy.model.networking.endpoints import HostPort, TargetPort, Transport
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck
 from swarmpy.worker.oci.inputs import HealthDefaults
 
 DEFAULT_HEALTHCHECK: Final = Healthcheck(interval_s=30.0, timeout_s=30.0, retries=3, start_interval_s=2.0)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable
 from ipaddress import ip_address
 from typing import Final
 
-from swarmpy.model.endpoints import HostPort, TargetPort
+from swarmpy.model.networking.endpoints import HostPort, TargetPort
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 from swarmpy.worker.machine.listening_ports import Listener
 

@@ -6,7 +6,7 @@ import math
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from swarmpy.model.endpoints import PortHistory, TargetPort, Transport
+from swarmpy.model.networking.endpoints import PortHistory, TargetPort, Transport
 
 DEFAULT_WAIT_S: Final = 30.0
 SHORT_WAIT_S: Final = 5.0

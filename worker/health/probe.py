@@ -13,8 +13,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.model.container import HealthState
-from swarmpy.model.endpoints import HostPort, TargetPort
+from swarmpy.model.networking.endpoints import HostPort, TargetPort
+from swarmpy.model.spec.container import HealthState
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.machine.listening_ports import Listener
 

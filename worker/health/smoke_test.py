@@ -1,6 +1,6 @@
 """The HTTP requests of a smoke test, the redirects that it follows, and the message for its failure. No I/O.
 
-`swarmpy.model.smoke_test` compares the HTTP statuses.
+`swarmpy.model.workload.smoke_test` compares the HTTP statuses.
 """
 
 from __future__ import annotations
@@ -10,9 +10,9 @@ from dataclasses import replace
 from typing import Final
 from urllib.parse import quote, urljoin, urlsplit
 
-from swarmpy.model.endpoints import HostPort, SmokeTest
-from swarmpy.model.route import is_below
-from swarmpy.model.smoke_test import NO_RESPONSE, describe_previous
+from swarmpy.model.networking.endpoints import HostPort, SmokeTest
+from swarmpy.model.networking.route import is_below
+from swarmpy.model.workload.smoke_test import NO_RESPONSE, describe_previous
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import ProbeResult
 

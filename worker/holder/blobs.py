@@ -19,7 +19,7 @@ from swarmpy.archive.compression import decompress_stream
 from swarmpy.clock import Clock
 from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob
+from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.registry.manifests import Descriptor, digest_of
 from swarmpy.units import human_bytes
 from swarmpy.worker.containerd.client import ContainerdConnection

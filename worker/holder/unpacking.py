@@ -14,7 +14,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.collector import containerd_free_bytes

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import IO, Final
 
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.image import ImageLayer, LocalImage
+from swarmpy.model.spec.image import ImageLayer, LocalImage
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively

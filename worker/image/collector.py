@@ -18,7 +18,7 @@ from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.event_bus import EventBus
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageEntry

@@ -12,7 +12,7 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.ids import short_id
-from swarmpy.model.image import NAMELESS
+from swarmpy.model.spec.image import NAMELESS
 from swarmpy.registry.manifests import OCI_MANIFEST, Descriptor, Manifest, decode, digest_of, gzip_layer_type
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference

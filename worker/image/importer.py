@@ -9,7 +9,7 @@ from pathlib import Path
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.image import NAMELESS
+from swarmpy.model.spec.image import NAMELESS
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference

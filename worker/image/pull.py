@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from swarmpy.aio.exception_groups import most_severe_exception, unwrap_exception_group
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference

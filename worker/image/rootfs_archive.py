@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.registry.manifests import OCI_CONFIG, OCI_LAYER, OCI_MANIFEST, Descriptor, Manifest, digest_of
 from swarmpy.registry.platforms import Platform
 from swarmpy.worker.image.commit_config import CommitSettings, build_commit_config

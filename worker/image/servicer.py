@@ -15,7 +15,7 @@ from swarmpy.clock import Clock
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.event_bus import EventBus
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
 from swarmpy.registry.image_volumes import fetch_volumes

@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.platforms import Platform, host_platform

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from swarmpy.model.logs.search import LoggedTask, LogSelector
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.logs.retention import TaskEnding
 from swarmpy.worker.logs.scan import SearchedLog

@@ -14,7 +14,7 @@ import structlog
 
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.logs.log_options import DRIVERS, find_problems, has_local_copy, parse_file_count, parse_file_size
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.layouts import JSON, LOCAL, LogFileFormat
 from swarmpy.worker.logs.retention import missing_space_bytes

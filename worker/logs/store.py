@@ -19,7 +19,7 @@ import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive

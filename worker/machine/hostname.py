@@ -12,7 +12,7 @@ import structlog
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
 from swarmpy.files import write_atomic
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.worker.machine.host import NodeEnvironment
 
 CHECK_INTERVAL_S: Final = 5.0

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from swarmpy.model.node import Platform
+from swarmpy.model.cluster.node import Platform
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from pathlib import Path
 from swarmpy.daemon.container_permissions import RECORD
 from swarmpy.daemon.node_file import NAME
 from swarmpy.errors import precondition
-from swarmpy.model.node import DEVICE_PREFIX, Capability
-from swarmpy.model.required_capabilities import needed_permissions, provides, required_permission
-from swarmpy.model.spec import Isolation
+from swarmpy.model.cluster.node import DEVICE_PREFIX, Capability
+from swarmpy.model.placement.required_capabilities import needed_permissions, provides, required_permission
+from swarmpy.model.spec.service_spec import Isolation
 
 
 def read_permissions(state_dir: Path) -> tuple[str, ...]:

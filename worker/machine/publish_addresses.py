@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.node_file import read_node_file
-from swarmpy.model.endpoints import WILDCARD_ADDRESS
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS
 
 EVERY_IPV6_ADDRESS: Final = "::"
 

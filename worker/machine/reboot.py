@@ -16,8 +16,8 @@ from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import systemd
-from swarmpy.model.node import Capability
-from swarmpy.model.reboot import REBOOT_REQUIRED
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.cluster.reboot import REBOOT_REQUIRED
 from swarmpy.worker.machine.host import NodeEnvironment
 
 CHECK_INTERVAL_S: Final = 5.0

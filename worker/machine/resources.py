@@ -24,8 +24,8 @@ from swarmpy import __version__
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import RELEASE_MARKERS, Capability, NodeDescription, Platform
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import RELEASE_MARKERS, Capability, NodeDescription, Platform
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.parsing import lenient_json
 
 _CAP_NET_BIND_SERVICE: Final = 10

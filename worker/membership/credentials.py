@@ -12,7 +12,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import NodeSecurity
+from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import blocking_manager_channel, manager_channel
 from swarmpy.security.identity import Identity

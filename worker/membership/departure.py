@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.membership.description import NodeDescriber
 from swarmpy.worker.runtime import TaskRuntime

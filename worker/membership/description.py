@@ -10,9 +10,9 @@ from msgspec.structs import replace
 
 from swarmpy.backoff import exponential_s
 from swarmpy.clock import Clock, until_tick_s
-from swarmpy.model.firewall import FirewallReport
-from swarmpy.model.mesh import MeshReport
-from swarmpy.model.node import KEPT_RELEASE_MARKER, Capability, NodeDescription
+from swarmpy.model.cluster.firewall import FirewallReport
+from swarmpy.model.cluster.node import KEPT_RELEASE_MARKER, Capability, NodeDescription
+from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.machine import hostname, reboot, routes
 from swarmpy.worker.machine.source_addresses import host_addresses

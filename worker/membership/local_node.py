@@ -10,8 +10,8 @@ from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import node_pb2_grpc, types_pb2
 from swarmpy.daemon.node_address import is_local_address
 from swarmpy.errors import invalid, locked
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import Availability
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto

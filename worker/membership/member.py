@@ -19,10 +19,10 @@ from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import LOST_ADDRESS_FIX, is_local_address
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.metrics import EventLoopLagMonitor
-from swarmpy.model.firewall import PortRule
-from swarmpy.model.node import NodeSecurity
+from swarmpy.model.cluster.firewall import PortRule
+from swarmpy.model.cluster.node import NodeSecurity
+from swarmpy.model.reports.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.model.states import NodeRole, TaskState
-from swarmpy.model.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.handler_table import HandlerTable

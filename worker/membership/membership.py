@@ -16,9 +16,9 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, precondition
 from swarmpy.files import write_atomic
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.firewall import manager_rule
-from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.firewall import manager_rule
+from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.reasons import Reason

@@ -9,9 +9,9 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
-from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
-from swarmpy.model.seed import ClusterSeed
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.seed import ClusterSeed
 from swarmpy.model.states import Availability, Defaults, NodeRole, NodeState
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject

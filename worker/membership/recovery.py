@@ -18,7 +18,14 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import write_atomic
 from swarmpy.ids import RandomBytes, new_id
-from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
+from swarmpy.model.cluster.recovery import (
+    ORDER_FILE,
+    REPORT_FILE,
+    STATE_FILE,
+    RecoveryKind,
+    RecoveryOrder,
+    RecoveryReport,
+)
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.snapshot.format import SnapshotHeader

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 
 if TYPE_CHECKING:

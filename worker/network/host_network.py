@@ -14,8 +14,8 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import PortBinding
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.networking.endpoints import HostPort, Transport
+from swarmpy.model.spec.container import PortBinding
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager

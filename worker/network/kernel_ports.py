@@ -12,7 +12,7 @@ import structlog
 
 from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
 from swarmpy.worker.network.link.paths import NodeNetworkConfig

@@ -10,7 +10,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.model.network_keys import KeyRing
+from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.worker.network.kernel_thread import NetworkThread
 
 if TYPE_CHECKING:

@@ -27,8 +27,8 @@ from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.linux.interface_addresses import lasting_addresses
-from swarmpy.model import network
-from swarmpy.model.endpoints import HostPort, PublishMode
+from swarmpy.model.networking import network
+from swarmpy.model.networking.endpoints import HostPort, PublishMode
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 from swarmpy.worker.network import task_liveness

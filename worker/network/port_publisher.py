@@ -22,8 +22,15 @@ import structlog
 
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import AppProtocol, EndpointsUpdate, PublishMode, ServicePort, TargetPort, backends_for
-from swarmpy.model.weights import weighted_cycle
+from swarmpy.model.networking.endpoints import (
+    AppProtocol,
+    EndpointsUpdate,
+    PublishMode,
+    ServicePort,
+    TargetPort,
+    backends_for,
+)
+from swarmpy.model.networking.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.network.task_liveness import BackendLivenessProber, PortAddress, ProbeFunction

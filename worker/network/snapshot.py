@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip
 

@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import Clock, wait_with_timeout
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.machine.tcp_probes import hide_handshake
 
 

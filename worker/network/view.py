@@ -10,10 +10,17 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import NamedTuple
 
-from swarmpy.model import endpoints
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, TaskHostPorts, Transport
-from swarmpy.model.network import NetworkRow
-from swarmpy.model.weights import weighted_cycle
+from swarmpy.model.networking import endpoints
+from swarmpy.model.networking.endpoints import (
+    Backend,
+    EndpointsUpdate,
+    NodeAddress,
+    ServiceEndpoint,
+    TaskHostPorts,
+    Transport,
+)
+from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.networking.weights import weighted_cycle
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip, VipPort

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.errors import invalid, precondition
-from swarmpy.model.kernel import ALL, CAPABILITIES, DEFAULT_CAPABILITIES, capability_name
+from swarmpy.model.spec.kernel import ALL, CAPABILITIES, DEFAULT_CAPABILITIES, capability_name
 
 
 def capabilities_from_mask(bits: int) -> frozenset[str]:

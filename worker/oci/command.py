@@ -6,7 +6,7 @@ from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.reasons import Reason
 from swarmpy.worker.oci.inputs import ImageDefaults
 

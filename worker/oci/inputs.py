@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig
-from swarmpy.model.kernel import CAPABILITIES
+from swarmpy.model.spec.container import DEFAULT_HOST_CONFIG, HostConfig
+from swarmpy.model.spec.kernel import CAPABILITIES
 from swarmpy.worker.oci.users import User
 
 

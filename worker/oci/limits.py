@@ -9,8 +9,8 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.linux.cgroup_support import RESERVATION
-from swarmpy.model.container import DEFAULT_HOST_CONFIG, HostConfig
-from swarmpy.model.spec import Isolation, TaskSpec, Ulimit
+from swarmpy.model.spec.container import DEFAULT_HOST_CONFIG, HostConfig
+from swarmpy.model.spec.service_spec import Isolation, TaskSpec, Ulimit
 from swarmpy.worker.oci.inputs import Device, NodeContainerFeatures
 
 _CPU_PERIOD_US: Final = 100_000

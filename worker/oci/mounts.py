@@ -6,7 +6,7 @@ import posixpath
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from swarmpy.model.spec import DEFAULT_ISOLATION, SHM_BYTES, Isolation
+from swarmpy.model.spec.service_spec import DEFAULT_ISOLATION, SHM_BYTES, Isolation
 from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 

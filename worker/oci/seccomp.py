@@ -9,7 +9,7 @@ from types import MappingProxyType
 from typing import Any, Final
 
 from swarmpy.errors import precondition
-from swarmpy.model.seccomp import Condition, Rule, parse_kernel_version, parse_profile
+from swarmpy.model.spec.seccomp import Condition, Rule, parse_kernel_version, parse_profile
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
 from swarmpy.worker.oci.syscalls import ALWAYS_ALLOWED, BY_ARCHITECTURE, BY_CAPABILITY, SOCKET_FAMILIES
 

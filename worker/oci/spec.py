@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from swarmpy.model.kernel import ALL
-from swarmpy.model.seccomp import UNCONFINED, parse_kernel_version
-from swarmpy.model.spec import ContainerSpec, Isolation, TaskSpec
+from swarmpy.model.spec.kernel import ALL
+from swarmpy.model.spec.seccomp import UNCONFINED, parse_kernel_version
+from swarmpy.model.spec.service_spec import ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.capabilities import effective_capabilities, sort_capabilities
 from swarmpy.worker.oci.command import build_argv, resolve_workdir

@@ -25,7 +25,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.model.host_programs import ProgramFault, ProgramUse
+from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse
 from swarmpy.worker.programs.running import ProcessState
 from swarmpy.worker.programs.silence import Silence
 

@@ -14,7 +14,7 @@ from swarmpy.aio.cancellation import race
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse, explain_faults
+from swarmpy.model.cluster.host_programs import DISK, ProgramFault, ProgramUse, explain_faults
 from swarmpy.reasons import Reason
 from swarmpy.worker.programs.silence import Silence
 

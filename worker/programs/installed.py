@@ -10,8 +10,8 @@ from typing import Final
 
 from swarmpy.aio.processes import run_process
 from swarmpy.daemon.programs import which
-from swarmpy.model.host_programs import CONTAINERD_USES, ProgramFault
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.cluster.host_programs import CONTAINERD_USES, ProgramFault
+from swarmpy.model.workload.task import sanitize_text
 from swarmpy.worker.machine.transient_errors import is_shortage
 from swarmpy.worker.programs import packages
 from swarmpy.worker.programs.table import Program

@@ -18,7 +18,7 @@ from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon import haproxy
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.host_programs import (
+from swarmpy.model.cluster.host_programs import (
     CONTAINERD_USES,
     DISK,
     ProgramFault,

@@ -13,8 +13,8 @@ from typing import Final
 import structlog
 
 from swarmpy.aio.processes import run_process
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.workload.task import sanitize_text
 
 LOCK_FILES: Final = (
     "/var/lib/dpkg/lock-frontend",

@@ -15,7 +15,7 @@ from typing import Final
 
 from swarmpy.aio.processes import run_process
 from swarmpy.linux import proc
-from swarmpy.model.version_order import version_key
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.worker.programs.installed import TEST_TIMEOUT_S, file_identity
 
 _MINOR_RELEASE: Final = re.compile(rb" v?(\d+\.\d+)\.")

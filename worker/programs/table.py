@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.containerd import SHIM
-from swarmpy.model.host_programs import MIN_VERSIONS, ProgramUse, haproxy_build_defect, is_supported
-from swarmpy.model.node import RUNC, RUNTIME_PREFIX
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS, ProgramUse, haproxy_build_defect, is_supported
+from swarmpy.model.cluster.node import RUNC, RUNTIME_PREFIX
 from swarmpy.restic.location import RESTIC_REQUIREMENT, find_restic_defect, restic_candidates
 
 _HAPROXY_VERSION: Final = re.compile(r"^HA-?Proxy version (\d+\.\d+)", re.MULTILINE)

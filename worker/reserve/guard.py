@@ -16,7 +16,7 @@ import structlog
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.linux.syscalls import lock_memory
-from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively

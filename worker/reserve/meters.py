@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final, Protocol
 
-from swarmpy.model.spec import Resources
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.reasons import Reason
 from swarmpy.units import human_bytes
 from swarmpy.worker.machine.kernel_files import read_file, read_number, sum_values

@@ -24,7 +24,7 @@ import structlog
 from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry, content_bytes, unpack_tree
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.spec import FileReference
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.worker.secrets.trees import write_tree
 from swarmpy.worker.volume.mount_syscalls import mount, split_options, unmount
 

@@ -15,11 +15,11 @@ from swarmpy.clock import Clock
 from swarmpy.daemon import haproxy
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.firewall import PortRule, route_rules
-from swarmpy.model.host_programs import ProgramUse
-from swarmpy.model.stats_report import RouteSample, Traffic
-from swarmpy.model.version_counts import VersionCounts, merge_counts
+from swarmpy.model.cluster.firewall import PortRule, route_rules
+from swarmpy.model.cluster.host_programs import ProgramUse
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.reports.stats_report import RouteSample, Traffic
+from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 from swarmpy.worker.machine.source_addresses import local_sources

@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 from swarmpy.api.v1.dispatcher_pb2 import TunnelRequest
 from swarmpy.api.v1.edge_pb2 import EdgeUpdate
-from swarmpy.model.firewall import FirewallSettings
-from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.firewall import FirewallSettings
+from swarmpy.model.cluster.node import NodeDescription
+from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.security.identity import Identity
 from swarmpy.worker.dataplane.dns_client import NameServer
 from swarmpy.worker.session.role import AssignedRole

@@ -9,18 +9,18 @@ import msgspec
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import types_pb2
-from swarmpy.model.check_context import CheckContext
-from swarmpy.model.endpoints import PortHistory
-from swarmpy.model.health_policy import HealthPolicy
-from swarmpy.model.local_restart import LocalRestartPolicy
+from swarmpy.model.cluster.node import NodeDescription, NodeSecurity, UnservedPort
 from swarmpy.model.logs.search import LogContext
-from swarmpy.model.network import NetworkAddress, NetworkRow
-from swarmpy.model.network_keys import KeyRing, NetworkKey
-from swarmpy.model.node import NodeDescription, NodeSecurity, UnservedPort
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.networking.endpoints import PortHistory
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.network_keys import KeyRing, NetworkKey
 from swarmpy.model.states import NodeRole, TaskState
-from swarmpy.model.task import TaskStatus
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.workload.check_context import CheckContext
+from swarmpy.model.workload.health_policy import HealthPolicy
+from swarmpy.model.workload.local_restart import LocalRestartPolicy
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.assignments import AssignmentBatch, UnresolvedAssignment
 from swarmpy.worker.logs.context import GroupStart

@@ -9,8 +9,8 @@ from typing import Final
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1.edge_pb2 import EdgeStatus
-from swarmpy.model.node import NodeSecurity, UnservedPort
-from swarmpy.model.volume_copy import VolumeReport
+from swarmpy.model.cluster.node import NodeSecurity, UnservedPort
+from swarmpy.model.storage.volume_copy import VolumeReport
 from swarmpy.worker.concurrency.timers import Timer, Timers
 from swarmpy.worker.logs.subscriptions import LogChunk
 from swarmpy.worker.session import messages

@@ -26,11 +26,11 @@ from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, NotLeaderError, SwarmError
-from swarmpy.model.firewall import FirewallSettings
+from swarmpy.model.cluster.firewall import FirewallSettings
+from swarmpy.model.cluster.node import Capability, NodeDescription, NodeSecurity
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.node import Capability, NodeDescription, NodeSecurity
-from swarmpy.model.ping import MoveNotice
-from swarmpy.model.volume_copy import VolumeReport
+from swarmpy.model.networking.ping import MoveNotice
+from swarmpy.model.storage.volume_copy import VolumeReport
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S

@@ -14,8 +14,8 @@ import msgspec
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
 from swarmpy.ids import new_id, short_id
-from swarmpy.model.container import ACTIVE_STATUSES, Container, ContainerConfig
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.spec.container import ACTIVE_STATUSES, Container, ContainerConfig
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate import validate_container
 from swarmpy.reasons import Reason

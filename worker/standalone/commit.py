@@ -9,7 +9,7 @@ from functools import partial
 
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import precondition
-from swarmpy.model.container import ContainerStatus
+from swarmpy.model.spec.container import ContainerStatus
 from swarmpy.model.states import enum_name
 from swarmpy.worker.image.commit_config import CommitSettings
 from swarmpy.worker.standalone.api import ContainerApi

@@ -12,9 +12,9 @@ from typing import Final, TypeVar, cast
 
 from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import Container
-from swarmpy.model.spec import LogDriver
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.spec.container import Container
+from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles

@@ -7,10 +7,10 @@ from typing import Final
 
 from swarmpy.clock import Clock
 from swarmpy.event_bus import EventBus
-from swarmpy.model.container import Container, HealthState
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.spec import Mount
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.container import Container, HealthState
+from swarmpy.model.spec.service_spec import Mount
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.standalone.events import (
     DEFAULT_STOP_DETAILS,

@@ -10,13 +10,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.linux.signals import parse_signal
-from swarmpy.model.container import Container, HealthState
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.network import BRIDGE, NONE, PREDEFINED
-from swarmpy.model.spec import Mount, NetworkAttachment
+from swarmpy.model.networking.network import BRIDGE, NONE, PREDEFINED
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.container import Container, HealthState
+from swarmpy.model.spec.service_spec import Mount, NetworkAttachment
 from swarmpy.model.states import MountType, Runtime, enum_name
-from swarmpy.model.task import TaskStatus
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.parsing.images import without_digest
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment, swarm_labels
 from swarmpy.worker.standalone.lifecycle import EXIT_UNKNOWN

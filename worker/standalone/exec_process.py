@@ -17,7 +17,7 @@ from swarmpy.background_writer import BackgroundWriter
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid, precondition
 from swarmpy.ids import new_id
-from swarmpy.model.container import Container, ContainerStatus
+from swarmpy.model.spec.container import Container, ContainerStatus
 from swarmpy.retry import retry
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.start_errors import translate_start_error

@@ -13,7 +13,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timer, Timers
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher

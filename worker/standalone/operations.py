@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
-from swarmpy.model.container import Container, ContainerConfig, ContainerStatus
+from swarmpy.model.spec.container import Container, ContainerConfig, ContainerStatus
 from swarmpy.model.states import MountType
 from swarmpy.model.validate import validate_container
 from swarmpy.worker.executor.protocol import signal_number

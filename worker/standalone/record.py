@@ -12,7 +12,7 @@ import structlog
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
-from swarmpy.model.container import ContainerConfig, PortBinding
+from swarmpy.model.spec.container import ContainerConfig, PortBinding
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.machine.transient_errors import read_record
 

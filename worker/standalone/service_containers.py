@@ -10,7 +10,7 @@ from contextlib import aclosing
 from typing import Final
 
 from swarmpy.event_bus import EventBus
-from swarmpy.model.container import Container
+from swarmpy.model.spec.container import Container
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.standalone.api import ContainerApi
 

@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.api.v1 import containers_pb2_grpc
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.container import Container, ContainerConfig, HostConfig, RestartRule
-from swarmpy.model.spec import NetworkAttachment, Resources
+from swarmpy.model.spec.container import Container, ContainerConfig, HostConfig, RestartRule
+from swarmpy.model.spec.service_spec import NetworkAttachment, Resources
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import from_proto, to_proto

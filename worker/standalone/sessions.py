@@ -10,7 +10,7 @@ from typing import Final, Protocol
 import structlog
 
 from swarmpy.errors import SwarmError, invalid, precondition
-from swarmpy.model.container import ContainerConfig, ContainerStatus
+from swarmpy.model.spec.container import ContainerConfig, ContainerStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.tap import AttachOutputBuffer

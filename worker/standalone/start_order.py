@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from swarmpy.model.container import ContainerConfig
+from swarmpy.model.spec.container import ContainerConfig
 from swarmpy.worker.standalone.manager import START_TIMEOUT_S, ContainerManager
 from swarmpy.worker.standalone.networks import linked_container_ids
 from swarmpy.worker.standalone.record import ContainerRecord

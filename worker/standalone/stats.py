@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.model import network
-from swarmpy.model.container import Container
-from swarmpy.model.usage import ContainerFigures
+from swarmpy.model.networking import network
+from swarmpy.model.reports.usage import ContainerFigures
+from swarmpy.model.spec.container import Container
 from swarmpy.worker.containerd.types import TaskMetrics
 from swarmpy.worker.standalone.api import ContainerApi
 

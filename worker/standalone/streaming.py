@@ -10,7 +10,7 @@ from typing import Final, cast
 from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.container import Container
+from swarmpy.model.spec.container import Container
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.logs.follow import LogRange, read_log

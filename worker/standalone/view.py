@@ -9,7 +9,8 @@ import msgspec
 
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import SwarmError, invalid, not_found
-from swarmpy.model.container import (
+from swarmpy.model.networking.endpoints import host_mode_ports
+from swarmpy.model.spec.container import (
     CheckResult,
     Container,
     ContainerConfig,
@@ -20,10 +21,9 @@ from swarmpy.model.container import (
     InheritedConfig,
     PortBinding,
 )
-from swarmpy.model.endpoints import host_mode_ports
-from swarmpy.model.spec import Healthcheck, Mount, NetworkAttachment
+from swarmpy.model.spec.service_spec import Healthcheck, Mount, NetworkAttachment
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment, swarm_labels
 from swarmpy.worker.executor.container.mounts import named_mounts

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.docker_json.shared_memory import SHM
 from swarmpy.errors import invalid
-from swarmpy.model.container import Container, ContainerConfig
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.container import Container, ContainerConfig
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.worker.executor.container.mounts import named_mounts, with_image_volumes
 from swarmpy.worker.standalone.record import ContainerRecord

@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from swarmpy.clock import Clock
-from swarmpy.model.endpoints import PublishMode
+from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.states import Runtime
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.task.tracked_task import TrackedTask

@@ -6,11 +6,11 @@ import asyncio
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from swarmpy.model.container import CheckResult, HealthState
-from swarmpy.model.endpoints import HostPort, SmokeTest, TargetPort
-from swarmpy.model.health_policy import HealthDecision
-from swarmpy.model.smoke_test import SLOW_START_STATUSES
+from swarmpy.model.networking.endpoints import HostPort, SmokeTest, TargetPort
+from swarmpy.model.spec.container import CheckResult, HealthState
 from swarmpy.model.states import HealthAction
+from swarmpy.model.workload.health_policy import HealthDecision
+from swarmpy.model.workload.smoke_test import SLOW_START_STATUSES
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.health.checks import HealthCheckConfig
 

@@ -20,9 +20,9 @@ import structlog
 from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
-from swarmpy.model.container import CheckResult
+from swarmpy.model.spec.container import CheckResult
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import LocalRestarts, TaskStatus
+from swarmpy.model.workload.task import LocalRestarts, TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.task.outcome import TaskOutcome

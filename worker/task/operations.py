@@ -16,11 +16,11 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.model.endpoints import HostPort, PortHistory, Transport
-from swarmpy.model.local_restart import plan_local_restart
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, Transport
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import HealthAction, RestartCondition, Runtime, TaskState, enum_name
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.local_restart import plan_local_restart
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.retry import retry
 from swarmpy.worker.assignments import Assignment

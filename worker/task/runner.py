@@ -18,10 +18,10 @@ from msgspec.structs import replace
 from swarmpy.backoff import full_jitter_s
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import HealthState
-from swarmpy.model.mounts import writable_mounts
+from swarmpy.model.spec.container import HealthState
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers

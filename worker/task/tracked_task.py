@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from swarmpy.model import old_formats
-from swarmpy.model.health_policy import HealthDecision
 from swarmpy.model.states import Runtime, TaskState, enum_name
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.health_policy import HealthDecision
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer

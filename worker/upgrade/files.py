@@ -15,7 +15,7 @@ from swarmpy.daemon.installation import WATCHDOG_MODULE, Installation
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import sync_directory, sync_file_system
 from swarmpy.linux import proc
-from swarmpy.model.upgrade import UpgradeArchive
+from swarmpy.model.cluster.upgrade import UpgradeArchive
 from swarmpy.units import human_bytes
 
 RESERVED_BYTES: Final = 64 * 1024 * 1024

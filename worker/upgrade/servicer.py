@@ -23,7 +23,7 @@ from swarmpy.daemon.settings import DATAPLANE, WORKER
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux.json_lines import is_listening
-from swarmpy.model.upgrade import NOT_INSTALLED, UPLOADS, UpgradeArchive, upload_name
+from swarmpy.model.cluster.upgrade import NOT_INSTALLED, UPLOADS, UpgradeArchive, upload_name
 from swarmpy.rpc.convert import from_proto
 from swarmpy.worker.upgrade import files
 

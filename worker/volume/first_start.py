@@ -30,7 +30,7 @@ from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.model.engines import SERVER_MARKERS
+from swarmpy.model.storage.engines import SERVER_MARKERS
 from swarmpy.worker.volume.inventory import find_local
 from swarmpy.worker.volume.store import FirstStart, Volume, VolumeStore
 

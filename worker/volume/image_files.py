@@ -31,7 +31,7 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.base import Model
-from swarmpy.model.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
+from swarmpy.model.storage.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
 from swarmpy.trees import is_empty_directory, iter_names, remove_contents
 from swarmpy.worker.volume.store import copy_metadata
 

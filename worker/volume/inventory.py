@@ -12,8 +12,8 @@ import structlog
 from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.model.mounts import is_local_device
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.mounts import is_local_device
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore

@@ -10,7 +10,7 @@ import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.files import write_atomic
-from swarmpy.model.volume_copy import MAX_REMOVALS
+from swarmpy.model.storage.volume_copy import MAX_REMOVALS
 
 _FILE: Final = "removed-volumes.json"
 _log = structlog.get_logger()

@@ -6,8 +6,8 @@ from typing import Any, cast
 
 from swarmpy.api.v1 import volumes_pb2 as pb
 from swarmpy.api.v1 import volumes_pb2_grpc
-from swarmpy.model.labels import PruneFilter
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.spec.labels import PruneFilter
+from swarmpy.model.storage.volume import LocalVolume
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.volume.api import VolumeApi

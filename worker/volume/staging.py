@@ -16,7 +16,7 @@ from typing import IO, Final
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.errors import invalid
-from swarmpy.model.copy_check import CopyCheck
+from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.trees import iter_names
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.volume import programs

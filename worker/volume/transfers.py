@@ -21,8 +21,8 @@ from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.files import sync_file_system
-from swarmpy.model.volume import LOCAL, check_volume_name, owning_stack
-from swarmpy.model.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
+from swarmpy.model.storage.volume import LOCAL, check_volume_name, owning_stack
+from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
 from swarmpy.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.concurrency.flushing import flushing

@@ -8,8 +8,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.mounts import local_mounts, normalize_source
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.mounts import local_mounts, normalize_source
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.containerd.types import Container

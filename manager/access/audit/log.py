@@ -9,7 +9,7 @@ import msgspec
 from swarmpy.manager.store.tables import AUDIT_LOG_HEAD, AUDIT_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.audit import MAX_LOG_BYTES, AuditLogHead, AuditPage, AuditRecord
+from swarmpy.model.access.audit import MAX_LOG_BYTES, AuditLogHead, AuditPage, AuditRecord
 
 PAGE_RECORDS: Final = 500
 _MAX_EXAMINED: Final = 5000

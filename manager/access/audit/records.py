@@ -14,11 +14,11 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.audit import OK, AuditRecord, AuditTarget
-from swarmpy.model.node import AbsenceCause, Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.access.audit import OK, AuditRecord, AuditTarget
+from swarmpy.model.cluster.node import AbsenceCause, Node
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.service import Service
 
 MAX_TARGETS: Final = 4
 MAX_KEYS_PER_MAP: Final = 8

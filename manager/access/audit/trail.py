@@ -17,7 +17,7 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.model.access.audit import AuditRecord, AuditTarget
 from swarmpy.rate_limit import RateLimiter
 from swarmpy.rpc.policy import Audit, policy_of
 

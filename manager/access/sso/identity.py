@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
+from swarmpy.model.access.sso import IssuerKind, IssuerSpec, SsoRule
 
 MAX_NAME_LENGTH: Final = 200
 _EMAIL_CLAIMS: Final = ("email", "email_verified", "xms_edov")

@@ -14,7 +14,7 @@ import structlog
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.sso.http import IssuerHttp, IssuerRequest, issuer_error
-from swarmpy.model.sso import IssuerKind, IssuerSpec
+from swarmpy.model.access.sso import IssuerKind, IssuerSpec
 from swarmpy.model.validate.sso import is_secure_url
 from swarmpy.rate_limit import RateLimiter
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from joserfc import errors, jwk, jws, jwt
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.sso import IssuerSpec
+from swarmpy.model.access.sso import IssuerSpec
 
 ALGORITHMS: Final = tuple(f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512))
 """The accepted signature algorithms, all asymmetric. With HMAC, an issuer's public key could serve as the secret."""

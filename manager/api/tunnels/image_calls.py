@@ -11,7 +11,7 @@ from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.rpc.convert import fill
 from swarmpy.rpc.policy import PACKAGE
 

@@ -15,7 +15,7 @@ from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.tunnel import raise_for_result
 
 OPEN_TIMEOUT_S: Final = 8.0

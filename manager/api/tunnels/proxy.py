@@ -18,7 +18,7 @@ from swarmpy.manager.api.tunnels.opener import TunnelCall, TunnelOpener
 from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
 from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call, volume_targets
 from swarmpy.manager.store.store import Store
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.policy import PACKAGE, Audit, policy_of
 from swarmpy.rpc.status import NODE_KEY
 

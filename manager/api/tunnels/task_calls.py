@@ -15,10 +15,10 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_task
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Role
-from swarmpy.model.audit import AuditTarget
-from swarmpy.model.node import Node
-from swarmpy.model.task import Task
+from swarmpy.model.access.audit import AuditTarget
+from swarmpy.model.access.users import Role
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.policy import PACKAGE
 
 _TARGETS: Final[Mapping[str, tuple[Any, str, str]]] = {

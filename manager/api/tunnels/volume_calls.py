@@ -10,8 +10,8 @@ from google.protobuf.message import DecodeError
 from swarmpy.api.v1 import transfers_pb2, volumes_pb2
 from swarmpy.errors import invalid
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.model.access import Role
-from swarmpy.model.audit import AuditTarget
+from swarmpy.model.access.audit import AuditTarget
+from swarmpy.model.access.users import Role
 from swarmpy.rpc.policy import PACKAGE
 
 STACK_VOLUME_CALLS: Final = (f"{PACKAGE}Volumes/ListOfStack", f"{PACKAGE}Volumes/RemoveOfStack")

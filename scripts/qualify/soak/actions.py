@@ -29,9 +29,9 @@ from scripts.trial.production import SHOP_HOST, Production
 from scripts.trial.sick_hosts import REPORT_S, containerd_stopped
 from swarmpy.client.call import DEFAULT_TIMEOUT_S
 from swarmpy.errors import SwarmError
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 _KILL_INTERVAL_S: Final = 10.0
 

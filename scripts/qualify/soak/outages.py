@@ -25,8 +25,8 @@ from swarmpy.manager.alerts.replicas import STARTUP_GRACE_S
 from swarmpy.manager.dispatcher.heartbeats import MAX_MISSED_AFTER_FAILOVER
 from swarmpy.manager.raft.config import RaftCoreConfig
 from swarmpy.manager.raft.settings import RaftThreadConfig
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.restart import MAX_BACKOFF_S
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.workload.restart import MAX_BACKOFF_S
 from swarmpy.rpc.dial import PING_S
 from swarmpy.worker.session.session import RETRY_CAP_S
 

@@ -21,9 +21,9 @@ from swarmpy.daemon.child import FAILED_RETRY_DELAY_S
 from swarmpy.manager.alerts.replicas import STABLE_AFTER_S, STARTUP_GRACE_S
 from swarmpy.manager.backups.plan import FIRST_RETRY_S
 from swarmpy.manager.leadership import control_loops
-from swarmpy.model.backup import BackupStatus, BackupWork
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.restart import MAX_BACKOFF_S
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.workload.restart import MAX_BACKOFF_S
 from swarmpy.worker.logs import archive
 from swarmpy.worker.session import session
 

@@ -19,7 +19,7 @@ from scripts.trial.outages.figures import Figure
 from scripts.trial.outages.services import DATABASE, SOLO, WEB, Service
 from scripts.trial.outages.swarm import Swarm
 from swarmpy.errors import SwarmError
-from swarmpy.model.issues import ClusterIssue, Condition
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 
 _DEPLOYS: Final = 6
 _NOTICE_S: Final = 60.0

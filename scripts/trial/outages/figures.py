@@ -12,7 +12,7 @@ from scripts.trial import accounting
 from scripts.trial.accounting import MAX_HANG_S, Period
 from scripts.trial.containers import Program
 from scripts.trial.load.records import Operation
-from swarmpy.model.restart import BACKOFF_RESET_S, FIRST_BACKOFF_S, MAX_BACKOFF_S
+from swarmpy.model.workload.restart import BACKOFF_RESET_S, FIRST_BACKOFF_S, MAX_BACKOFF_S
 
 NEVER: Final = math.inf
 

@@ -12,7 +12,7 @@ from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import precondition
-from swarmpy.model.audit import AuditRecord, AuditTarget
+from swarmpy.model.access.audit import AuditRecord, AuditTarget
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -16,7 +16,7 @@ from swarmpy.files import write_atomic
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.access_spec import AccessSpec
+    from swarmpy.model.access.settings import AccessSpec
 
 
 @click.command()

@@ -13,10 +13,10 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.access import NO_QUOTA, Grant, Role, Token
+from swarmpy.model.access.users import NO_QUOTA, Grant, Role, Token
 from swarmpy.model.allowlist.exceptions import HELP, ExceptionKind, parse_allow
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.quota import UNLIMITED, format_quota, parse_quota
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.deploys.quota import UNLIMITED, format_quota, parse_quota
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
 from swarmpy.units import human_duration, parse_lifetime_s

@@ -31,7 +31,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import not_found, precondition
 from swarmpy.ids import short_id
-from swarmpy.model.access import Role, Token, User, is_granted
+from swarmpy.model.access.users import Role, Token, User, is_granted
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -32,7 +32,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
-from swarmpy.model.access import NO_QUOTA, Grant, User
+from swarmpy.model.access.users import NO_QUOTA, Grant, User
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -11,7 +11,7 @@ from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.backup_target import MAX_CREDENTIAL_LENGTH, REST, S3, TargetCredentials, target_kind
+from swarmpy.model.storage.backup_target import MAX_CREDENTIAL_LENGTH, REST, S3, TargetCredentials, target_kind
 from swarmpy.parsing.data import read_data_file
 from swarmpy.security.recovery_key import check_recovery_key
 

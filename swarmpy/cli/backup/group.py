@@ -20,8 +20,8 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.volume.restore import restore
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.model.backup import DIRECTORY_ADVICE, BackupPoint, BackupStatus, BackupWork
-from swarmpy.model.operation import Operation
+from swarmpy.model.reports.operation import Operation
+from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupPoint, BackupStatus, BackupWork
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

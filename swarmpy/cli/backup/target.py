@@ -15,8 +15,8 @@ from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.model.backup_policy import format_keep
-from swarmpy.model.backup_target import Ownership, TargetCredentials
+from swarmpy.model.spec.backup_policy import format_keep
+from swarmpy.model.storage.backup_target import Ownership, TargetCredentials
 from swarmpy.parsing.backup import parse_keep_s
 
 if TYPE_CHECKING:

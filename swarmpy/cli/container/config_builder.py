@@ -13,10 +13,10 @@ from swarmpy.cli.container.limits import with_limits
 from swarmpy.cli.flags import health
 from swarmpy.cli.flags.isolation import apply_isolation_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.model import network
-from swarmpy.model.container import ContainerConfig, RestartRule
-from swarmpy.model.kernel import DOMAIN_NAME
-from swarmpy.model.spec import (
+from swarmpy.model.networking import network
+from swarmpy.model.spec.container import ContainerConfig, RestartRule
+from swarmpy.model.spec.kernel import DOMAIN_NAME
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
     Isolation,
@@ -26,7 +26,7 @@ from swarmpy.model.spec import (
     Resources,
     TaskSpec,
 )
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
 from swarmpy.parsing.bindings import parse_binding, parse_restart
 from swarmpy.parsing.gpus import parse_gpus, with_gpus
 from swarmpy.parsing.mounts import parse_mount, parse_tmpfs, parse_volume, with_driver

@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.errors import invalid
 from swarmpy.files import is_missing
-from swarmpy.model.container import ContainerConfig
+from swarmpy.model.spec.container import ContainerConfig
 from swarmpy.model.states import MountType
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.parsing.mounts import parse_volume

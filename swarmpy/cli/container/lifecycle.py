@@ -17,14 +17,14 @@ from swarmpy.cli.flags.prune_filters import parse_prune_filters, prune_filter_op
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.parsing.bindings import parse_restart
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, parse_detach_keys
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.sessions import Ended
-    from swarmpy.model.container import Container
+    from swarmpy.model.spec.container import Container
 
 UPDATE_FLAGS: Final = (
     Flag("restart", "RULE", "Restart policy: no, on-failure[:NUMBER], always or unless-stopped"),

@@ -11,7 +11,7 @@ from swarmpy.linux.cgroup_support import DESCRIPTIONS
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
-    from swarmpy.model.container import ContainerConfig
+    from swarmpy.model.spec.container import ContainerConfig
 
 
 async def warn_of_ignored_limits(session: Session, client: Client, config: ContainerConfig) -> None:

@@ -7,7 +7,7 @@ from typing import Final
 from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
-from swarmpy.model.container import ContainerConfig
+from swarmpy.model.spec.container import ContainerConfig
 
 COMMON_FLAGS: Final = (
     Flag("blkio-weight", "NUMBER", "Relative block I/O weight, from 10 to 1000"),

@@ -18,7 +18,7 @@ from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.container import ContainerConfig
+    from swarmpy.model.spec.container import ContainerConfig
 
 
 @click.command()

@@ -13,8 +13,8 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.process_table import TITLES, format_process_row
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import invalid, not_found
+from swarmpy.model.reports.usage import ContainerProcess
 from swarmpy.model.states import enum_name
-from swarmpy.model.usage import ContainerProcess
 
 _CPU_COLUMN: Final = TITLES.index("C")
 """Index of the CPU usage column, which is omitted because there is no data for it."""

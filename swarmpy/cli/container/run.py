@@ -19,7 +19,7 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.session import Session
 from swarmpy.cli.usage_errors import format_usage_error
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.model.container import Container, ContainerConfig
+from swarmpy.model.spec.container import Container, ContainerConfig
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, parse_detach_keys
 
 if TYPE_CHECKING:

@@ -15,7 +15,7 @@ from swarmpy.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.usage import ContainerFigures
+    from swarmpy.model.reports.usage import ContainerFigures
 
 COLUMNS: Final = {
     "CONTAINER ID": "ID",

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from typing import Final
 
 from swarmpy.errors import InvalidSpecError, Problem
-from swarmpy.model.spec_fields import fields_by_path
+from swarmpy.model.spec.fields import fields_by_path
 
 _PATH_SEGMENT: Final = re.compile(r"(?P<name>[a-z_]+)|\[(?:\d+|'(?P<item>[^']*)')\]")
 _BROAD_FIELDS: Final = ("task", "task.container")

@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode
 from swarmpy.parsing.privileges import SECURITY_FIELDS, parse_device, parse_security_option
 

@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.cli.output.filters import parse_filters
-from swarmpy.model.labels import PRUNE_FILTERS, PruneFilter, parse_prune_filter
+from swarmpy.model.spec.labels import PRUNE_FILTERS, PruneFilter, parse_prune_filter
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

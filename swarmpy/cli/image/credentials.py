@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.cli.session import Session
 from swarmpy.deploy.credentials import docker_config, find_auth
 from swarmpy.errors import SwarmError
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 
 
 async def proxy_env(session: Session) -> dict[str, str]:

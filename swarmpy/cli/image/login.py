@@ -10,7 +10,7 @@ import click
 from swarmpy.cli.session import Session
 from swarmpy.deploy.credentials import docker_config
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.registry.reference import domain_of
 
 if TYPE_CHECKING:

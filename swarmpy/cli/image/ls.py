@@ -18,8 +18,8 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.image import added_between
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.ids import short_id
-from swarmpy.model.image import NAMELESS, LocalImage
-from swarmpy.model.labels import has_labels, parse_label_filters
+from swarmpy.model.spec.image import NAMELESS, LocalImage
+from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.registry.reference import matches_pattern
 

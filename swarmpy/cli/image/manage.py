@@ -15,7 +15,7 @@ from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.image.swarm_images import remove_images
 from swarmpy.cli.session import Session
-from swarmpy.model.labels import PruneFilter
+from swarmpy.model.spec.labels import PruneFilter
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -11,7 +11,7 @@ from swarmpy.cli.output.formats import show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.ids import short_id
-from swarmpy.model.swarm_image import DOMAIN, SwarmImageStatus
+from swarmpy.model.spec.swarm_image import DOMAIN, SwarmImageStatus
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -21,8 +21,8 @@ from swarmpy.deploy.uploads import (
 )
 from swarmpy.docker_json.layer_stages import PUSH_LABELS
 from swarmpy.errors import SwarmError, not_found
-from swarmpy.model.image import PullStep
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage, image_name
+from swarmpy.model.spec.image import PullStep
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, image_name
 from swarmpy.registry.reference import parse_reference
 from swarmpy.shipping.archives import pack_archive_stream, read_archive
 from swarmpy.shipping.builders import pack_images

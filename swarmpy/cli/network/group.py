@@ -23,7 +23,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.filters import matches_labels, matches_name
 from swarmpy.docker_json.network import NetworkView, network_document, network_row, service_documents
 from swarmpy.errors import Code, invalid
-from swarmpy.model.network import (
+from swarmpy.model.networking.network import (
     ENCRYPTED,
     INGRESS,
     IPV6_ON_LAN_IGNORED,
@@ -32,8 +32,8 @@ from swarmpy.model.network import (
     NetworkSpec,
     drop_docker_options,
 )
+from swarmpy.model.networking.subnets import clear_host_bits
 from swarmpy.model.states import NetworkDriver
-from swarmpy.model.subnets import clear_host_bits
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.networks import parse_links
 from swarmpy.parsing.pairs import parse_labels

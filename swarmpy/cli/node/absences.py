@@ -10,7 +10,7 @@ import click
 from swarmpy.cli.batch import collect_each
 from swarmpy.cli.confirmation import confirm_on_terminal
 from swarmpy.cli.session import Session
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from swarmpy.cli.confirmation import confirm, yes_option
 from swarmpy.cli.polling import continuing_note
 from swarmpy.cli.session import Session
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import Availability
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -8,13 +8,13 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_PORT
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.mesh import MeshPhase
+from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.states import NodeRole
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.cluster import ClusterSpec
-    from swarmpy.model.node import Node
+    from swarmpy.model.cluster.cluster import ClusterSpec
+    from swarmpy.model.cluster.node import Node
     from swarmpy.provision.installer import ExaminedHost, Installer
 
 POLL_INTERVAL_S: Final = 0.25
@@ -36,7 +36,7 @@ async def print_rules_for_added(
     session: Session, client: Client, installer: Installer, added: Sequence[ExaminedHost], role: NodeRole
 ) -> None:
     """Print the ports that the swarm needs, and the firewall commands that open them for the hosts in `added`."""
-    from swarmpy.model.firewall import peer_rules
+    from swarmpy.model.cluster.firewall import peer_rules
     from swarmpy.provision.firewall import commands, needed_rules
 
     cluster = (await client.cluster.get()).cluster

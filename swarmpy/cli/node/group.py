@@ -25,10 +25,10 @@ from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, 
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.node import node_document
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.cluster import RootCA
-from swarmpy.model.labels import has_labels, parse_label_filters
-from swarmpy.model.node import AbsenceCause, CloneState, Node, NodeSpec
-from swarmpy.model.rotation import issuing_digest
+from swarmpy.model.cluster.cluster import RootCA
+from swarmpy.model.cluster.node import AbsenceCause, CloneState, Node, NodeSpec
+from swarmpy.model.cluster.rotation import issuing_digest
+from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
@@ -37,7 +37,7 @@ from swarmpy.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ConsensusMember, NodeFilter
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role", "availability")
 _MEMBERSHIPS = ("accepted", "pending")

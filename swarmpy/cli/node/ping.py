@@ -14,7 +14,7 @@ from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.ping import PingResult
+    from swarmpy.model.networking.ping import PingResult
 
 MAX_ROWS: Final = 30
 """The default table has at most this many rows, which is enough for all pairs of six nodes."""

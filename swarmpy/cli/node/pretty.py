@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 
 from swarmpy import units
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.host_programs import describe_faults
-from swarmpy.model.mesh import MeshReport
-from swarmpy.model.node import AbsenceCause, ManagerStatus, Node, NodeMesh
+from swarmpy.model.cluster.host_programs import describe_faults
+from swarmpy.model.cluster.node import AbsenceCause, ManagerStatus, Node, NodeMesh
+from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:

@@ -13,8 +13,8 @@ from swarmpy.cli.output.formats import json_option, show_list
 from swarmpy.cli.polling import ProgressFollower, continuing_note
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.node import Capability, Node, turn_key
-from swarmpy.model.reboot import MAX_NODES, RebootStep
+from swarmpy.model.cluster.node import Capability, Node, turn_key
+from swarmpy.model.cluster.reboot import MAX_NODES, RebootStep
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

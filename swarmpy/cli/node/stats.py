@@ -14,7 +14,7 @@ from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.stats import NodeStats
+    from swarmpy.model.reports.stats import NodeStats
 
 
 @click.command()

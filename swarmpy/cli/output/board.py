@@ -17,7 +17,7 @@ from swarmpy.cli.console import SessionConsole
 from swarmpy.cli.output.table import render
 from swarmpy.cli.session import Session
 from swarmpy.deploy.listener import DeployListener
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.workload.task import sanitize_text
 
 MAX_SILENCE_S: Final = 8.0
 _TICK_S: Final = 0.2

@@ -12,7 +12,7 @@ from swarmpy.cli.output.formats import Row
 from swarmpy.ids import short_id
 
 if TYPE_CHECKING:
-    from swarmpy.model.stats import NodeStats, ServiceStats, TaskStats, Usage
+    from swarmpy.model.reports.stats import NodeStats, ServiceStats, TaskStats, Usage
 
 UNKNOWN: Final = "-"
 _IO: Final = {"NET IN / OUT": "NetIO", "DISK READ / WRITE": "BlockIO"}

@@ -9,18 +9,18 @@ from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.table import shorten
 from swarmpy.ids import short_id
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
-from swarmpy.model.rollout_progress import awaited_action, rollout_stage
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.workload.rollout_progress import awaited_action, rollout_stage
 from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
 
 if TYPE_CHECKING:
     from swarmpy.client.service_results import ServiceStatus
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import TaskSpec
-    from swarmpy.model.task import Task
+    from swarmpy.model.spec.service_spec import TaskSpec
+    from swarmpy.model.workload.service import Service
+    from swarmpy.model.workload.task import Task
 
 COMMAND_WIDTH = 40
 

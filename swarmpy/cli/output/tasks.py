@@ -27,16 +27,16 @@ from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.ids import short_id
-from swarmpy.model.labels import has_labels, parse_label_filters
-from swarmpy.model.members import describe_wait
-from swarmpy.model.mounts import is_system_path, local_mounts, normalize_source
-from swarmpy.model.node import Node
-from swarmpy.model.rollout_progress import is_canary, is_retired
-from swarmpy.model.service import Service, version_id
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.task_waits import TaskWait, find_waits
+from swarmpy.model.spec.labels import has_labels, parse_label_filters
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import TaskState, enum_name
-from swarmpy.model.task import Task
-from swarmpy.model.task_waits import TaskWait, find_waits
+from swarmpy.model.storage.mounts import is_system_path, local_mounts, normalize_source
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired
+from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.task import Task
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

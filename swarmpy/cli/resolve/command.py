@@ -24,7 +24,7 @@ from swarmpy.model.states import NetworkDriver
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.attachment import ContainerAttachment
+    from swarmpy.model.workload.attachment import ContainerAttachment
 
 EMBEDDED_DNS_ADDRESS: Final = "127.0.0.11"
 """Address of the embedded DNS server in a task's own network namespace."""

@@ -6,14 +6,14 @@ from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
 from swarmpy.ids import short_id
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.hostnames import first_hostname, task_hostname
-from swarmpy.model.network import PREDEFINED
-from swarmpy.model.node import Node, is_reachable
-from swarmpy.model.rollout_progress import is_canary, is_retired, is_withheld
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node, is_reachable
+from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.states import EndpointMode, TaskState, enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.hostnames import first_hostname, task_hostname
+from swarmpy.model.workload.rollout_progress import is_canary, is_retired, is_withheld
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 class DnsTargetContainer(NamedTuple):
@@ -61,7 +61,7 @@ class DnsTarget(NamedTuple):
         names: its name and aliases, by network ID.
         vips: its virtual IPs by network ID; empty with DNS round-robin.
         vip_index: the index from which its node-local VIP is derived; 0 if it has none.
-        first_hostname: the hostname of its slot 1; see `swarmpy.model.hostnames`.
+        first_hostname: the hostname of its slot 1; see `swarmpy.model.workload.hostnames`.
     """
 
     noun: str

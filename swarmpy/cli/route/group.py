@@ -13,9 +13,9 @@ from swarmpy.cli.output import table
 from swarmpy.cli.output.formats import json_option, list_options, show_json, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.clock_offsets import CLOCK_FIX
-from swarmpy.model.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec
-from swarmpy.model.route_status import RouteStatus
+from swarmpy.model.cluster.clock_offsets import CLOCK_FIX
+from swarmpy.model.networking.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec
+from swarmpy.model.networking.route_status import RouteStatus
 from swarmpy.parsing.routes import format_options
 
 if TYPE_CHECKING:

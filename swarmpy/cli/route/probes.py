@@ -13,8 +13,8 @@ from yarl import URL
 
 from swarmpy import __version__
 from swarmpy.deploy.route_checks import Probes, UrlResult, foreign_addresses, probed_address
-from swarmpy.model.route import TlsMode
-from swarmpy.model.route_status import RouteListing, RouteStatus
+from swarmpy.model.networking.route import TlsMode
+from swarmpy.model.networking.route_status import RouteListing, RouteStatus
 from swarmpy.security.tls_client import client_context
 
 CONNECT_TIMEOUT_S: Final = 3.0

@@ -13,7 +13,7 @@ from swarmpy.cli.session import Session
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 @click.command()
@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 @click.pass_obj
 def pause(session: Session, refs: Sequence[str]) -> int:
     """Pause the update of services until `service resume`. Scaling does not resume it."""
-    from swarmpy.model.rollout_progress import requested_action
-    from swarmpy.model.rollout_status import RolloutAction
+    from swarmpy.model.workload.rollout_progress import requested_action
+    from swarmpy.model.workload.rollout_status import RolloutAction
 
     async def pause_one(client: Client, ref: str) -> None:
         before = (await client.services.get(ref)).service

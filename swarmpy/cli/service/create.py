@@ -21,7 +21,7 @@ from swarmpy.model.states import Runtime
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
-    from swarmpy.model.spec import TaskSpec
+    from swarmpy.model.spec.service_spec import TaskSpec
 
 MAX_FILENAME_LENGTH: Final = 255
 ARGUMENTS_METAVAR: Final = "IMAGE [COMMAND] [ARG...]"

@@ -9,7 +9,7 @@ import click
 
 from swarmpy.cli.batch import collect_each, collect_each_async
 from swarmpy.cli.session import Session
-from swarmpy.model.members import member_names
+from swarmpy.model.workload.members import member_names
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -11,13 +11,13 @@ import click
 from swarmpy.cli.output import table
 from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.session import Session
-from swarmpy.model.task_waits import TaskWait, find_waits
-from swarmpy.model.verdict import NodeVerdict
+from swarmpy.model.reports.task_waits import TaskWait, find_waits
+from swarmpy.model.workload.verdict import NodeVerdict
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
-    from swarmpy.model.task import Task
+    from swarmpy.model.workload.service import Service
+    from swarmpy.model.workload.task import Task
 
 
 @click.command()

@@ -10,9 +10,9 @@ from swarmpy.cli.output.formats import json_option, list_options, show_json, sho
 from swarmpy.cli.output.summaries import image_or_command, image_or_command_header
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.history import HistoryEntry, VersionOutcome
-from swarmpy.model.service import SourceRevision
+from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.service import SourceRevision
 from swarmpy.units import human_duration
 
 _VERSION: Final = click.IntRange(min=1)

@@ -15,7 +15,7 @@ from swarmpy.docker_json.service import service_document
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
-    from swarmpy.model.network import Network
+    from swarmpy.model.networking.network import Network
 
 
 @click.command()

@@ -14,12 +14,12 @@ from swarmpy.cli.flags import isolation
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import invalid
-from swarmpy.model.constraints import normalize_constraint
-from swarmpy.model.endpoints import Transport, addresses_conflict
-from swarmpy.model.kernel import capability_name
-from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR
-from swarmpy.model.secret_variables import variable_name
-from swarmpy.model.spec import ContainerSpec, Mount, PortSpec, ServiceSpec
+from swarmpy.model.cluster.constraints import normalize_constraint
+from swarmpy.model.networking.endpoints import Transport, addresses_conflict
+from swarmpy.model.spec.kernel import capability_name
+from swarmpy.model.spec.payloads import CONFIGS_DIR, SECRETS_DIR
+from swarmpy.model.spec.secret_variables import variable_name
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, PortSpec, ServiceSpec
 from swarmpy.parsing.file_references import merge_file_references, parse_file_reference
 from swarmpy.parsing.mounts import parse_mount
 from swarmpy.parsing.networks import merge_networks, parse_network, resolve_network_name, with_network_names

@@ -19,13 +19,13 @@ from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
 from swarmpy.ids import short_id
-from swarmpy.model.labels import parse_label_filters
+from swarmpy.model.spec.labels import parse_label_filters
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.parsing.choices import parse_choice
 
 if TYPE_CHECKING:
     from swarmpy.client import ListedService, ServiceFilter
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 FILTERS = ("id", "name", "label", "mode", "stack")
 _MODES: Final = {kind: enum_name(kind).replace("-", " ") for kind in ModeKind}
@@ -90,7 +90,7 @@ def _extra_fields(service: Service) -> dict[str, Any]:
 def build_service_filter(wanted: Mapping[str, tuple[str, ...]]) -> ServiceFilter:
     """Convert `--filter` values to a `ServiceFilter`."""
     from swarmpy.client import ServiceFilter
-    from swarmpy.model.spec import STACK_LABEL
+    from swarmpy.model.spec.service_spec import STACK_LABEL
 
     labels = parse_label_filters(wanted["label"])
     if len(wanted["stack"]) > 1:

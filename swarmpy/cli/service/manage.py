@@ -16,7 +16,7 @@ from swarmpy.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 @click.command()

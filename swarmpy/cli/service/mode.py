@@ -9,8 +9,8 @@ import msgspec
 
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
-from swarmpy.model.schedule import load_timezone, next_run_after
-from swarmpy.model.spec import Schedule, ServiceMode, with_replicas
+from swarmpy.model.spec.schedule import load_timezone, next_run_after
+from swarmpy.model.spec.service_spec import Schedule, ServiceMode, with_replicas
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, enum_name
 
 MODE_FLAGS: Final = (

@@ -9,13 +9,13 @@ from msgspec.structs import replace
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.scalar_flags import split_command
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.manual_scaling import check_manual_scaling
-from swarmpy.model.protection import backup_interval_s
-from swarmpy.model.rollout import UpdateHook
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.protection import backup_interval_s
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.rollout import UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.manual_scaling import check_manual_scaling
+from swarmpy.model.workload.service import Service
 from swarmpy.parsing import backup
 from swarmpy.parsing.autoscaling import NO_TARGETS, SETTINGS, PolicyFields, parse_targets
 from swarmpy.parsing.rollout import SETTINGS as ROLLOUT_SETTINGS

@@ -10,14 +10,11 @@ from swarmpy import units
 from swarmpy.cli.output.summaries import format_replicas
 from swarmpy.docker_json.fragments import isolation_document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
-from swarmpy.model.endpoints import PublishMode, ServicePort
-from swarmpy.model.members import describe_wait
-from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, archives, target_path
-from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy
-from swarmpy.model.rollout_progress import describe_rollout
-from swarmpy.model.secret_variables import variable_name
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
+from swarmpy.model.spec.payloads import CONFIGS_DIR, SECRETS_DIR, archives, target_path
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy
+from swarmpy.model.spec.secret_variables import variable_name
+from swarmpy.model.spec.service_spec import (
     DEFAULT_ISOLATION,
     ContainerSpec,
     Healthcheck,
@@ -29,6 +26,9 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import Runtime, UpdateState, enum_name
+from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.rollout_progress import describe_rollout
+from swarmpy.model.workload.service import Service
 from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import protocol_name
 from swarmpy.parsing.rollout import format_settings

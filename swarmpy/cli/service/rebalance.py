@@ -13,7 +13,7 @@ from swarmpy.errors import SwarmError, precondition
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 @click.command()

@@ -12,7 +12,7 @@ from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.mode import apply_mode_flags
 from swarmpy.errors import invalid
-from swarmpy.model.spec import (
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
     LogDriver,

@@ -19,7 +19,7 @@ from swarmpy.cli.service.policy_flags import (
 )
 from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.deploy.image_resolver import ResolveImagePolicy
-from swarmpy.model.spec import ContainerSpec, OmittedSettings, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, OmittedSettings, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.parsing.images import generate_service_name
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file

@@ -13,7 +13,7 @@ from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

@@ -15,7 +15,7 @@ from swarmpy.deploy.rollout.watcher import RolloutWatcher
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 async def wait_for_each(session: Session, client: Client, services: Sequence[Service], *, quiet: bool = False) -> None:

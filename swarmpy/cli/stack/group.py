@@ -26,7 +26,7 @@ from swarmpy.cli.stack.history import stack_history
 from swarmpy.cli.stack.outdated import stack_outdated
 from swarmpy.deploy.image_resolver import ResolveImagePolicy
 from swarmpy.errors import not_found
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:

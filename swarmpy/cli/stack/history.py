@@ -14,7 +14,7 @@ from swarmpy.errors import not_found
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.deploys import StackDeploy
+    from swarmpy.model.deploys.stack_deploy import StackDeploy
 
 _COLUMNS: Final = {
     "DEPLOY": "Number",

@@ -32,7 +32,7 @@ def stack_outdated(session: Session, format_: str, quiet: bool, names: Sequence[
     async def work(client: Client) -> list[OutdatedService]:
         from swarmpy.client import ServiceFilter
         from swarmpy.deploy.outdated import find_outdated
-        from swarmpy.model.spec import STACK_LABEL
+        from swarmpy.model.spec.service_spec import STACK_LABEL
 
         entries = await client.services.list(ServiceFilter(labels={STACK_LABEL: ""}))
         listed = [entry.service for entry in entries]

@@ -9,14 +9,14 @@ from swarmpy.cli.output.board import StatusBoard
 from swarmpy.cli.service.wait_many import wait_for_services
 from swarmpy.cli.volume.transfers import describe_age, print_leftovers
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.deploy_run import DeployEventKind
+from swarmpy.model.deploys.deploy_run import DeployEventKind
 from swarmpy.parsing.images import without_digest
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session
     from swarmpy.client import Client
-    from swarmpy.model.deploys import StackDeploy
-    from swarmpy.model.restore_point import StackRestorePlan
+    from swarmpy.model.deploys.stack_deploy import StackDeploy
+    from swarmpy.model.storage.restore_point import StackRestorePlan
 
 
 def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, quiet: bool) -> None:

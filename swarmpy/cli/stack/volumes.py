@@ -9,8 +9,8 @@ from swarmpy.cli.confirmation import confirm
 from swarmpy.cli.console import SessionConsole
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.workload.service import Service
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -10,9 +10,9 @@ import msgspec
 
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.constraints import normalize_constraint
-from swarmpy.model.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB, AcmeDnsSpec, EdgeSpec
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.cluster.constraints import normalize_constraint
+from swarmpy.model.networking.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB, AcmeDnsSpec, EdgeSpec
 from swarmpy.parsing.routes import normalize_host, normalize_network
 
 S = TypeVar("S", bound=msgspec.Struct)

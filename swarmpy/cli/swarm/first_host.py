@@ -14,7 +14,7 @@ from swarmpy.errors import Code, SwarmError
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.contexts import RemoteContext, SshHost
-    from swarmpy.model.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import ClusterSpec
     from swarmpy.provision.installer import ExaminedHost, Installer
 
 

@@ -40,7 +40,7 @@ from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.units import parse_lifetime_s
 

@@ -10,7 +10,7 @@ from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.parsing.pairs import parse_labels
 
 if TYPE_CHECKING:

@@ -11,10 +11,10 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.polling import ProgressFollower, continuing_note, with_waits_printed
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
-from swarmpy.model.node import Node
-from swarmpy.model.operation import Operation, OperationKind
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
+from swarmpy.model.reports.operation import Operation, OperationKind
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.confirmation import confirm_on_terminal
 from swarmpy.cli.session import Session
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -17,7 +17,7 @@ from swarmpy.cli.node.hosts import archive_option
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.restore_destination import DESTINATION_FLAGS, RestoreDestination, open_destination
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.backup_target import Ownership, TargetAccess, check_credentials
+from swarmpy.model.storage.backup_target import Ownership, TargetAccess, check_credentials
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -67,7 +67,7 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
 
 def _restore_state(session: Session, destination: RestoreDestination, url: str, flags: FlagValues, at: float) -> bool:
     """Restore the state, and return whether its backup target could be reopened."""
-    from swarmpy.model.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import ClusterSpec
     from swarmpy.snapshot.reader import SnapshotFile
 
     credentials = read_credentials(url, flags, session.environ)

@@ -17,7 +17,7 @@ from swarmpy.errors import precondition
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.results import Recovered
-    from swarmpy.model.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import ClusterSpec
     from swarmpy.provision.installer import Installer
 
 T = TypeVar("T")

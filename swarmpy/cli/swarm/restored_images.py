@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.session import Session
 from swarmpy.clock import SystemClock
-from swarmpy.model.swarm_image import SwarmImageStatus
+from swarmpy.model.spec.swarm_image import SwarmImageStatus
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -20,11 +20,11 @@ from swarmpy.cli.swarm.unlock import read_unlock_key
 from swarmpy.cli.swarm.upgrade_notice import confirm_resets
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.cluster.upgrade import NodeUpgrade, Upgrade, UpgradeAction, UpgradeArchive, UpgradeState, UpgradeStep
+from swarmpy.model.cluster.upgrade_path import explain_steps, is_upgradable
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.features import LAST_RELEASE
-from swarmpy.model.node import Capability
-from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeAction, UpgradeArchive, UpgradeState, UpgradeStep
-from swarmpy.model.upgrade_path import explain_steps, is_upgradable
-from swarmpy.model.version_order import version_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -1,6 +1,6 @@
 """The list of the services whose behavior changes when an upgrade is finalized.
 
-COMPAT(0.10.0): see `swarmpy.model.protection_changes`. The managers may still run 0.8.0.
+COMPAT(0.10.0): see `swarmpy.model.deploys.protection_changes`. The managers may still run 0.8.0.
 """
 
 from __future__ import annotations
@@ -10,16 +10,16 @@ from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
 from swarmpy.errors import SwarmError
-from swarmpy.model.host_paths import MAX_PATHS, PathLocations
-from swarmpy.model.mounts import is_system_path, local_mounts, normalize_source
-from swarmpy.model.payloads import ARCHIVE_LABEL
-from swarmpy.model.protection_changes import opt_outs, protection_changes
+from swarmpy.model.deploys.protection_changes import opt_outs, protection_changes
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.host_paths import MAX_PATHS, PathLocations
+from swarmpy.model.storage.mounts import is_system_path, local_mounts, normalize_source
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
-    from swarmpy.model.task import Task
+    from swarmpy.model.workload.service import Service
+    from swarmpy.model.workload.task import Task
 
 
 async def describe_protection_changes(client: Client) -> list[str]:

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING
 from swarmpy.cli.confirmation import confirm_on_terminal, format_effects
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 def confirm_resets(session: Session, *, yes: bool) -> None:

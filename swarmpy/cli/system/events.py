@@ -47,7 +47,7 @@ def events(session: Session, since: str, until: str, format_: str, filters: Sequ
     line = _event_formatter(format_)
 
     from swarmpy.client.cluster_events import follow_events
-    from swarmpy.model.detailed_events import GAP_KIND
+    from swarmpy.model.reports.detailed_events import GAP_KIND
 
     async def show(document: Document) -> None:
         at = document["timeNano"] / 1e9

@@ -33,7 +33,7 @@ from swarmpy.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.model.labels import PruneFilter
+    from swarmpy.model.spec.labels import PruneFilter
 
 COLUMNS: Final = {
     "TYPE": "Type",

@@ -21,7 +21,7 @@ from swarmpy.template.values import as_json
 if TYPE_CHECKING:
     from swarmpy.client import Client, ClusterInfo, NodeInfo
     from swarmpy.linux.host_info import HostInfo
-    from swarmpy.model.node import Node
+    from swarmpy.model.cluster.node import Node
 
 SwarmInfo = tuple["ClusterInfo", list["Node"]]
 

@@ -6,7 +6,7 @@ import click
 
 from swarmpy.cli.session import Session
 from swarmpy.errors import precondition
-from swarmpy.model.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
+from swarmpy.model.cluster.host_programs import ProgramUse, describe_faults, describe_repair, faults_for
 
 
 @click.command("restart-haproxy")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.volume_transfer import TransferPlan
+from swarmpy.model.storage.volume_transfer import TransferPlan
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

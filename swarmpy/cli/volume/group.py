@@ -24,8 +24,8 @@ from swarmpy.cli.volume.restore import restore
 from swarmpy.cli.volume.transfers import cancel, export, import_, move, transfers
 from swarmpy.docker_json.filters import VOLUME_FILTERS, matches_volume
 from swarmpy.docker_json.volume import volume_with_users
-from swarmpy.model.labels import PruneFilter, parse_prune_filter
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.spec.labels import PruneFilter, parse_prune_filter
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.mounts import parse_driver_options
 from swarmpy.parsing.pairs import parse_labels

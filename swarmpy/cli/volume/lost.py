@@ -17,8 +17,8 @@ from swarmpy.cli.confirmation import confirm
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.transfers import announce, follow
 from swarmpy.errors import SwarmError
-from swarmpy.model.backup import LostData
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.backup import LostData
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -21,8 +21,8 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.volume.effects import data_at_stake
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
-from swarmpy.model.backup import BackupPoint
-from swarmpy.model.volume_transfer import TransferKind, TransferPlan, VolumeTransfer
+from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferPlan, VolumeTransfer
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

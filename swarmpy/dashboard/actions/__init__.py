@@ -8,8 +8,8 @@ from functools import partial
 from swarmpy.dashboard.actions import access, alerts, nodes, operations, services
 from swarmpy.dashboard.actions.base import Action
 from swarmpy.dashboard.service_forms import environment_flags, settings_flags
-from swarmpy.model.rollout_status import RolloutAction
 from swarmpy.model.states import Availability, enum_name
+from swarmpy.model.workload.rollout_status import RolloutAction
 
 
 def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:

@@ -6,7 +6,7 @@ from swarmpy.cli.access import grants as flags
 from swarmpy.client import Client
 from swarmpy.dashboard.actions.base import Form, Panel, choice_of, text_of, words_of
 from swarmpy.errors import invalid
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 
 
 async def _grants(client: Client, form: Form) -> tuple[list[Grant], list[str]]:

@@ -6,7 +6,7 @@ from swarmpy.client import Client
 from swarmpy.dashboard.actions.base import Form, choice_of, text_of, words_of
 from swarmpy.dashboard.formatting import local_time
 from swarmpy.errors import invalid
-from swarmpy.model.alerts import MuteKind, ReceiverKind
+from swarmpy.model.alerts.receivers import MuteKind, ReceiverKind
 from swarmpy.units import parse_lifetime_s
 
 

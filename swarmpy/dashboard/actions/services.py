@@ -17,9 +17,9 @@ from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_comma
 from swarmpy.dashboard.status import update_badge
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.errors import invalid
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.units import is_whole_number
 

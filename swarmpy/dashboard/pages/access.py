@@ -7,7 +7,7 @@ from typing import Final
 
 from swarmpy.client import Client
 from swarmpy.dashboard.pages.base import Page, PageContext
-from swarmpy.model.audit import AuditRecord
+from swarmpy.model.access.audit import AuditRecord
 
 AUDIT_RECORDS_SHOWN: Final = 1000
 _END_OF_LOG: Final = 2**62

@@ -6,8 +6,8 @@ from typing import Final
 
 from swarmpy.dashboard.pages.base import Page, PageContext
 from swarmpy.dashboard.pages.events import event_rows, recent_events
-from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverKind
-from swarmpy.model.issues import Severity
+from swarmpy.model.alerts.issues import Severity
+from swarmpy.model.alerts.receivers import AlertMute, MuteKind, ReceiverKind
 
 MAX_ALERTS: Final = 10
 

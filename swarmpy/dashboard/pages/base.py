@@ -17,9 +17,9 @@ from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.status import Badge, service_badge
-from swarmpy.model.access import Role, is_granted
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.service import Service
+from swarmpy.model.access.users import Role, is_granted
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.workload.service import Service
 from swarmpy.units import is_whole_number
 
 PAGE_SIZE: Final = 50

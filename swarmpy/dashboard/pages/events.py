@@ -10,8 +10,8 @@ from swarmpy.dashboard.formatting import link
 from swarmpy.dashboard.pages.base import Page, PageContext
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.status import BadgeColor
-from swarmpy.model.detailed_events import GAP_KIND
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.detailed_events import GAP_KIND
+from swarmpy.model.reports.event import NodeEvent
 from swarmpy.parsing.images import without_digest
 
 _ACTIONS: Final = {

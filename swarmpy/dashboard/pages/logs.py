@@ -8,7 +8,7 @@ from typing import Final
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.pages.base import Page, PageContext, by_name, sort_key
-from swarmpy.model.service import Service
+from swarmpy.model.workload.service import Service
 
 MAX_TASK_CHOICES: Final = 200
 RANGES: Final = ("15m", "1h", "6h", "1d", "7d")

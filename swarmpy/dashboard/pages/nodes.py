@@ -9,9 +9,9 @@ from swarmpy.client import Client
 from swarmpy.dashboard.charts import usage_charts
 from swarmpy.dashboard.pages.base import Page, PageContext, by_name, find, sort_key
 from swarmpy.dashboard.status import node_badge, node_role, task_badge
-from swarmpy.model.node import Node
-from swarmpy.model.stats import NodeStats, Usage
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats import NodeStats, Usage
+from swarmpy.model.workload.task import Task
 
 NODES_PER_PAGE: Final = 24
 

@@ -10,7 +10,7 @@ from swarmpy.dashboard.pages.base import Page, PageContext
 from swarmpy.dashboard.pages.events import event_rows, recent_events
 from swarmpy.dashboard.pages.nodes import node_stats, sorted_nodes
 from swarmpy.dashboard.pages.services import service_rows
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 MAX_ROWS: Final = 6
 MAX_ISSUES: Final = 4

@@ -11,14 +11,14 @@ from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.pages.base import PAGE_SIZE, Page, PageContext, by_name, find, sort_key
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.status import Badge, BadgeColor
-from swarmpy.model.backup import BackupState
-from swarmpy.model.route_status import CertificateState, RouteListing
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.networking.route_status import CertificateState, RouteListing
+from swarmpy.model.reports.stats import RouteStats
+from swarmpy.model.reports.urls import route_url
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.stats import RouteStats
-from swarmpy.model.urls import route_url
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.backup import BackupState
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import Service
 from swarmpy.parsing.routes import format_options
 
 MAX_CONFIG_BYTES_SHOWN: Final = 64 * 1024

@@ -16,18 +16,18 @@ from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
 from swarmpy.dashboard.service_forms import SETTINGS, environment_text
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import Badge, deploy_badge, stack_badge, update_badge, update_controls
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.failures import count_restarts
-from swarmpy.model.restrictions import keep_restrictions
-from swarmpy.model.rollout_progress import failed_hook, is_retired, promotion_time
-from swarmpy.model.route import EdgeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.networking.route import EdgeSpec
+from swarmpy.model.reports.stats import Usage
+from swarmpy.model.reports.task_counts import TaskCounts
+from swarmpy.model.reports.urls import port_urls, route_url, site_urls
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import TaskState
-from swarmpy.model.stats import Usage
-from swarmpy.model.task import Task
-from swarmpy.model.task_counts import TaskCounts
-from swarmpy.model.urls import port_urls, route_url, site_urls
+from swarmpy.model.workload.failures import count_restarts
+from swarmpy.model.workload.rollout_progress import failed_hook, is_retired, promotion_time
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 TABS: Final = (
     "tasks",

@@ -15,13 +15,13 @@ from swarmpy.dashboard.pages.events import EventRow, event_rows, recent_events
 from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.status import BadgeColor, version_badge
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.failures import failure_times
-from swarmpy.model.history import HistoryEntry, VersionOutcome
-from swarmpy.model.hook import hook_job_name
-from swarmpy.model.issues import ClusterIssue, Severity
-from swarmpy.model.service import Service
+from swarmpy.model.alerts.issues import ClusterIssue, Severity
+from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
+from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.failures import failure_times
+from swarmpy.model.workload.hook import hook_job_name
+from swarmpy.model.workload.service import Service
 from swarmpy.units import format_duration
 
 LOGS_BEFORE_S: Final = 300

@@ -13,15 +13,15 @@ from swarmpy.addresses import Address, parse_address
 from swarmpy.cli.service.wait import wait_for_convergence
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.dashboard import SERVICE_LABEL, SERVICE_NAME, is_dashboard
-from swarmpy.model.node import Capability, Node
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.workload.dashboard import SERVICE_LABEL, SERVICE_NAME, is_dashboard
 
 if TYPE_CHECKING:
     from yarl import URL
 
     from swarmpy.client import Client, ServiceSpec
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.route import RouteSpec
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.networking.route import RouteSpec
 
 TARGET_PORT: Final = 8377
 DEFAULT_USER: Final = "64377"
@@ -130,7 +130,7 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
 
 
 def _parse_route(address: str) -> RouteSpec:
-    from swarmpy.model.route import RouteSpec, TlsMode
+    from swarmpy.model.networking.route import RouteSpec, TlsMode
     from swarmpy.parsing.routes import parse_route
 
     host, comma, options = address.partition(",")
@@ -163,7 +163,7 @@ def _service_spec(route: RouteSpec, command: tuple[str, ...], user: str) -> Serv
 
     It has one replica, because sessions are kept in memory. It runs on a manager, away from deployers' tasks.
     """
-    from swarmpy.model.spec import ContainerSpec, Placement, ServiceSpec, TaskSpec, UpdateConfig
+    from swarmpy.model.spec.service_spec import ContainerSpec, Placement, ServiceSpec, TaskSpec, UpdateConfig
     from swarmpy.model.states import FailureAction, Runtime
 
     task = TaskSpec(

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.engines import runs_only_server
-from swarmpy.model.network import HOST
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.networking.network import HOST
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.engines import runs_only_server
 
 if TYPE_CHECKING:
-    from swarmpy.model.task import Task
+    from swarmpy.model.workload.task import Task
 
 
 def may_have_served(spec: ServiceSpec, seen: Iterable[Task], last: Iterable[Task]) -> bool:

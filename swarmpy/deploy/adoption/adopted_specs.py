@@ -13,13 +13,13 @@ import msgspec
 
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.network import PREDEFINED
-from swarmpy.model.shared_volumes import START_NODES_LABEL
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.networking.network import PREDEFINED
+from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import MountType
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.validate.names import check_alias
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_files import printable
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.adoption import AdoptedImage, AdoptedPath, Adoption
-    from swarmpy.model.service import Service
+    from swarmpy.model.deploys.adoption import AdoptedImage, AdoptedPath, Adoption
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.convert import ConvertedStack
     from swarmpy.stack.order import StackService
 

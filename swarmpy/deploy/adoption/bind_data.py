@@ -6,7 +6,7 @@ import fnmatch
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from swarmpy.model import adoption as model
+from swarmpy.model.deploys import adoption as model
 from swarmpy.shipping.bind_mounts import BindMount, abbreviate, slug, volume_edit
 
 _STACK_FILES: Final = ("*compose*.y*ml", ".env*")

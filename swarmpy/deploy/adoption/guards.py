@@ -8,12 +8,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from swarmpy.errors import Problem, precondition
-from swarmpy.model.adoption import Adoption, DockerObject, Survey, SurveyQuery
-from swarmpy.model.engines import is_scratch
-from swarmpy.model.image_volumes import volume_name
-from swarmpy.model.mounts import is_on_one_node, normalize_path
-from swarmpy.model.shared_volumes import can_run_on
+from swarmpy.model.deploys.adoption import Adoption, DockerObject, Survey, SurveyQuery
+from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import MountType, Runtime
+from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.shipping.project_files import printable
 from swarmpy.stack.refusals import deploy_error, locate
@@ -21,9 +21,9 @@ from swarmpy.stack.refusals import deploy_error, locate
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.node import Node
-    from swarmpy.model.service import Service
-    from swarmpy.model.spec import Mount
+    from swarmpy.model.cluster.node import Node
+    from swarmpy.model.spec.service_spec import Mount
+    from swarmpy.model.workload.service import Service
     from swarmpy.stack.diagnostics import StackDiagnostic
     from swarmpy.stack.order import StackService
 

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.uploads import finish_upload, temporary_directory
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model import adoption as model
-from swarmpy.model.engines import database_base
-from swarmpy.model.swarm_image import image_name
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.spec.swarm_image import image_name
+from swarmpy.model.storage.engines import database_base
 from swarmpy.registry.reference import parse_reference
 from swarmpy.shipping.archives import pack_archive_stream
 from swarmpy.shipping.shipment import start_shipment

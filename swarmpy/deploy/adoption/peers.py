@@ -11,9 +11,9 @@ import shlex
 from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Final
 
-from swarmpy.model.adoption import SERVER_GUIDE, ComposeProject, NetworkMember
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.deploys.adoption import SERVER_GUIDE, ComposeProject, NetworkMember
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.stack.order import StackService
 from swarmpy.stack.warning_format import join_words
 

@@ -14,14 +14,14 @@ from msgspec.structs import replace
 from swarmpy.deploy.adoption.adopted_specs import path_key, with_volumes
 from swarmpy.deploy.adoption.bind_data import data_reason, frozen_code_error
 from swarmpy.deploy.adoption.guards import docker_names
-from swarmpy.model import adoption as model
-from swarmpy.model.engines import DATABASE_STOP_S, find_engine, is_scratch
-from swarmpy.model.image_volumes import can_keep_volumes, engine_volumes, volume_name
-from swarmpy.model.mounts import is_on_one_node, normalize_path
-from swarmpy.model.shared_volumes import can_run_on, peak_tasks
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.update_defaults import is_database
+from swarmpy.model.storage.engines import DATABASE_STOP_S, find_engine, is_scratch
+from swarmpy.model.storage.image_volumes import can_keep_volumes, engine_volumes, volume_name
+from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
+from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.registry.reference import is_same_reference
 from swarmpy.shipping.bind_mounts import BindMount, bind_mounts
 from swarmpy.shipping.project_volumes import project_volume_name
@@ -30,7 +30,7 @@ from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.deploy.adoption.local_project import LocalProject
-    from swarmpy.model.node import Node
+    from swarmpy.model.cluster.node import Node
 
 
 @dataclass

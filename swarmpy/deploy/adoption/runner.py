@@ -32,9 +32,9 @@ from swarmpy.deploy.entry import run_deploy
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model import adoption as model
-from swarmpy.model.access import Role, is_granted
-from swarmpy.model.deploys import DeployResult
+from swarmpy.model.access.users import Role, is_granted
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.states import Availability, MountType
 from swarmpy.shipping.bind_mounts import bind_mounts
 from swarmpy.shipping.project_files import printable
@@ -45,8 +45,8 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.deploy.request import DeployRequest
-    from swarmpy.model.cluster import Cluster
-    from swarmpy.model.node import Node
+    from swarmpy.model.cluster.cluster import Cluster
+    from swarmpy.model.cluster.node import Node
 
 _ROW: Final = "adoption"
 

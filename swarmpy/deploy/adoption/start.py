@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.errors import SwarmError, not_found, precondition
-from swarmpy.model import adoption as model
+from swarmpy.model.deploys import adoption as model
 from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
-    from swarmpy.model.node import Node
+    from swarmpy.model.cluster.node import Node
 
 
 class FirstStep(enum.Enum):

@@ -19,15 +19,15 @@ from swarmpy.deploy.data import list_stack_data, remove_data
 from swarmpy.deploy.networks import list_stack_networks, remove_networks
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model import adoption as model
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.task import Task
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.workload.task import Task
 from swarmpy.stack.plan import STOP_MARGIN_S
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 
 class AdoptionUndo:

@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from swarmpy.deploy.rollout.port_errors import port_errors_by_node
-from swarmpy.model.second_tries import find_moved_starts
 from swarmpy.model.states import TaskState, enum_name
+from swarmpy.model.workload.second_tries import find_moved_starts
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.model.service import Service
-    from swarmpy.model.task import Task
+    from swarmpy.model.workload.service import Service
+    from swarmpy.model.workload.task import Task
 
 
 def report_next_step(listener: MessageListener, progress: Progress) -> None:

@@ -10,9 +10,9 @@ from swarmpy.client.rollout_reports import rollback_message
 from swarmpy.deploy.rollout.status import describe_availability
 from swarmpy.deploy.rollout.urls import find_urls
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import is_update_open
+from swarmpy.model.workload.task import Task
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -17,10 +17,10 @@ from typing import Final, NamedTuple
 from swarmpy.client.progress import INITIALIZING
 from swarmpy.client.rollout import Rollout
 from swarmpy.deploy.rollout.status import describe_exits, format_seconds, one_off_hint
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.rollout_progress import is_rolling_out
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import FailureAction, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import is_rolling_out
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 BLOCKED_AFTER_S: Final = 3.0

@@ -6,9 +6,9 @@ import ipaddress
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.node import Node, UnservedPort
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Node, UnservedPort
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.workload.service import Service
 
 VIP_RANGE: Final = "127.64.0.0/10"
 """Range of node-local service VIPs. Ports on these addresses are not published ports."""

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.client.rollout import Rollout
-from swarmpy.model.rollout_progress import rollout_stage
-from swarmpy.model.rollout_status import RolloutStage
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_progress import rollout_stage
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.task import Task
 
 _PHASES: Final = (
     (TaskState.PENDING, "scheduling"),

@@ -9,15 +9,15 @@ from swarmpy.client import ServiceFilter, TaskFilter
 from swarmpy.clock import SystemClock
 from swarmpy.deploy.route_checks import known_problems
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import PublishMode, Transport
-from swarmpy.model.node import client_addresses
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.urls import port_url, route_url
+from swarmpy.model.cluster.node import client_addresses
+from swarmpy.model.networking.endpoints import PublishMode, Transport
+from swarmpy.model.reports.urls import port_url, route_url
+from swarmpy.model.spec.service_spec import STACK_LABEL
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.console import Console
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 ROUTES_TIMEOUT_S: Final = 15.0
 """How long a command waits for new routes and their certificates. Issuing usually takes a few seconds."""

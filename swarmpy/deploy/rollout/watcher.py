@@ -11,9 +11,9 @@ from swarmpy.deploy.rollout.failure import describe_serving, find_culprit, next_
 from swarmpy.deploy.rollout.notices import NoticeTracker
 from swarmpy.deploy.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.hook import HookState
-from swarmpy.model.rollout_progress import is_update_open
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.rollout_progress import is_update_open
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from swarmpy.client.rollout import Rollout
     from swarmpy.client.service_wait import ServiceWait
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.model.service import Service
+    from swarmpy.model.workload.service import Service
 
 _REFRESH_INTERVAL_S: Final = 0.25
 _ROLLOUT_FAILURES: Final = (Code.FAILED_PRECONDITION, Code.DEADLINE_EXCEEDED)

@@ -22,7 +22,7 @@ from swarmpy.engine_api.progress import Document, ProgressQueue, stream_progress
 from swarmpy.engine_api.registry_auth import parse_config_header
 from swarmpy.errors import invalid
 from swarmpy.ids import short_id
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.registry.docker_config import same_server
 from swarmpy.registry.reference import parse_reference
 

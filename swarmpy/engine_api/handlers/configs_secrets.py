@@ -16,8 +16,8 @@ from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import ApiError, replace_error
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.secret import Secret, SecretSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
 
 MAX_CONCURRENT_FETCHES: Final = 16
 Handler = Callable[[ApiCall], Awaitable[web.StreamResponse]]

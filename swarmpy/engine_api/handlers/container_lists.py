@@ -17,8 +17,8 @@ from swarmpy.docker_json.filters import (
 from swarmpy.engine_api import container_ids
 from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.model.container import Container
-from swarmpy.model.image import LocalImage
+from swarmpy.model.spec.container import Container
+from swarmpy.model.spec.image import LocalImage
 
 
 async def list_containers(call: ApiCall) -> web.Response:

@@ -23,9 +23,9 @@ from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.engine_api.output import STDERR, STDOUT, SYSTEM_ERROR, LogQuery, content_type, frame
 from swarmpy.engine_api.websocket import WebSocket
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import Container
 from swarmpy.model.logs.log_attributes import select_attributes
 from swarmpy.model.logs.log_options import has_local_copy
+from swarmpy.model.spec.container import Container
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, DetachKeyDetector, parse_detach_keys
 
 Connection: TypeAlias = HijackedConnection | WebSocket

@@ -39,11 +39,11 @@ from swarmpy.engine_api.handlers.volumes import ensure_project_volume
 from swarmpy.engine_api.remote_tasks import locate_container
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import cgroup_support
-from swarmpy.model.container import ACTIVE_STATUSES, ContainerConfig, ContainerStatus
-from swarmpy.model.labels import PRUNE_FILTERS
-from swarmpy.model.network import HOST, is_network_mode
+from swarmpy.model.networking.network import HOST, is_network_mode
+from swarmpy.model.spec.container import ACTIVE_STATUSES, ContainerConfig, ContainerStatus
+from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.model.states import MountType, enum_name
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.storage.volume import LocalVolume
 from swarmpy.parsing.images import replace_tag, with_tag
 from swarmpy.reasons import COMMAND_REASONS
 from swarmpy.registry.platforms import Platform, parse_platform, rank_platform

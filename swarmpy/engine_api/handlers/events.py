@@ -17,7 +17,7 @@ from swarmpy.engine_api.call import JSON, ApiCall, json_line
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.redaction import EVENT_VIEW
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 _log = structlog.get_logger()
 _MAX_QUEUED_EVENTS: Final = 4096

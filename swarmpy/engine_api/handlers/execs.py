@@ -21,7 +21,7 @@ from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.engine_api.output import STDERR, content_type, frame
 from swarmpy.engine_api.remote_tasks import locate_container
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import ContainerStatus
+from swarmpy.model.spec.container import ContainerStatus
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, parse_detach_keys
 
 _START_FAILED_EXIT_CODE = 126

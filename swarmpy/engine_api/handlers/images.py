@@ -33,8 +33,8 @@ from swarmpy.engine_api.progress import Document, ProgressQueue, stream_progress
 from swarmpy.engine_api.registry_auth import parse_auth_header
 from swarmpy.errors import Code, SwarmError
 from swarmpy.ids import short_id
-from swarmpy.model.image import NAMELESS, LocalImage
-from swarmpy.model.labels import PRUNE_FILTERS
+from swarmpy.model.spec.image import NAMELESS, LocalImage
+from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.parsing.images import is_repository, replace_tag, with_tag, without_tag
 from swarmpy.registry.reference import matches_pattern
 from swarmpy.suppress import suppress_code

@@ -35,9 +35,9 @@ from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import ApiError, replace_error
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import Container, ContainerNetwork
-from swarmpy.model.labels import PRUNE_FILTERS
-from swarmpy.model.network import BRIDGE, NONE, PREDEFINED
+from swarmpy.model.networking.network import BRIDGE, NONE, PREDEFINED
+from swarmpy.model.spec.container import Container, ContainerNetwork
+from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.reasons import Reason
 from swarmpy.suppress import suppress_code
 

@@ -14,7 +14,7 @@ from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import replace_error
 from swarmpy.errors import Code, invalid
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.suppress import suppress_code
 

@@ -11,7 +11,7 @@ from swarmpy.docker_json.node import volume_drivers
 from swarmpy.engine_api import queries
 from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
 
 _CAPABILITY: Final = "volumedriver"
 

@@ -38,10 +38,10 @@ from swarmpy.engine_api.service_updates import (
     with_replicas_in_force,
 )
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.secret_variables import reference_texts, secret_variables, variable_reference
-from swarmpy.model.service import RegistryAuth, Service
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.spec.secret_variables import reference_texts, secret_variables, variable_reference
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.service import RegistryAuth, Service
 from swarmpy.parsing.images import generate_service_name
 from swarmpy.template.optional_fields import with_zero_values
 

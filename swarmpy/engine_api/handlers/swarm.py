@@ -13,7 +13,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import NOT_IN_A_SWARM, ApiError, replace_error, translate_error
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.reasons import Reason
 

@@ -19,9 +19,9 @@ from swarmpy.engine_api.handlers.images import shared_sizes
 from swarmpy.engine_api.registry_auth import parse_auth_config
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux.host_info import read_machine_info
-from swarmpy.model.container import Container
-from swarmpy.model.image import LocalImage
-from swarmpy.model.node import RUNC
+from swarmpy.model.cluster.node import RUNC
+from swarmpy.model.spec.container import Container
+from swarmpy.model.spec.image import LocalImage
 from swarmpy.suppress import suppress_code
 
 _PING_HEADERS: Final = {

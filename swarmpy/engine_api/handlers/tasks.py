@@ -19,10 +19,10 @@ from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import replace_error
 from swarmpy.engine_api.handlers.services import send_logs
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.network import Network
-from swarmpy.model.service import Service
+from swarmpy.model.networking.network import Network
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 FILTERS: Final = ("_up-to-date", "desired-state", "id", "label", "name", "node", "runtime", "service")
 

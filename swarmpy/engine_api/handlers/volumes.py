@@ -10,7 +10,7 @@ from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.call import ApiCall, empty_response, json_response
 from swarmpy.engine_api.errors import ApiError, replace_error
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.volume import LOCAL, LocalVolume
+from swarmpy.model.storage.volume import LOCAL, LocalVolume
 
 
 async def list_volumes(call: ApiCall) -> web.Response:

@@ -7,8 +7,8 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from swarmpy.model.payloads import unpinned
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.payloads import unpinned
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 S = TypeVar("S", bound=msgspec.Struct)
 

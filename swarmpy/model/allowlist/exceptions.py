@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from swarmpy.errors import invalid
-from swarmpy.model.kernel import CAPABILITY_PREFIX, capability_name
+from swarmpy.model.spec.kernel import CAPABILITY_PREFIX, capability_name
 
 MAX_EXCEPTIONS: Final = 100
 MAX_LENGTH: Final = 300

@@ -1,7 +1,7 @@
 """The allow-list of spec fields, and the check of a spec against it.
 
 A field that is not listed must have its default value, so a new option is refused until someone classifies it: in
-`swarmpy/model/spec_fields.py` for services, and here for networks, secrets and configs.
+`swarmpy/model/spec/fields.py` for services, and here for networks, secrets and configs.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ import msgspec
 
 from swarmpy.model.allowlist import node_access
 from swarmpy.model.allowlist.exceptions import NeededException
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec_fields import FIELDS, Deployer, defaults, fields_of
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.fields import FIELDS, Deployer, defaults, fields_of
+from swarmpy.model.spec.secret import SecretSpec
 
 
 class Fields:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, Final
 
 from swarmpy.model.allowlist.exceptions import AUTO_PORT, ExceptionKind, NeededException, is_clean_path
-from swarmpy.model.kernel import CAPABILITY_PREFIX, DEFAULT_CAPABILITIES, DOMAIN_NAME, capability_name
-from swarmpy.model.network import ADDRESS_FIELDS, HOST, NetworkSpec
-from swarmpy.model.node import RUNC
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.node import RUNC
+from swarmpy.model.networking.network import ADDRESS_FIELDS, HOST, NetworkSpec
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.kernel import CAPABILITY_PREFIX, DEFAULT_CAPABILITIES, DOMAIN_NAME, capability_name
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Isolation,
     LogDriver,
@@ -21,7 +21,7 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import MountType, NamespaceMode, NetworkDriver, Runtime
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL
 
 _LOCAL_LOG_DRIVERS: Final = ("", "json-file", "local", "none")
 """Log drivers that cannot make the node write to a destination of the user's choice."""

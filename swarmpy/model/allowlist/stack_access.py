@@ -15,17 +15,17 @@ from typing import Final, Protocol
 
 from msgspec.structs import replace
 
-from swarmpy.model import constraints
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, NeededException
 from swarmpy.model.allowlist.fields import find_needs
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import PREDEFINED, NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import STACK_LABEL, Mount, NetworkAttachment, ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.networking.network import PREDEFINED, NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, NetworkAttachment, ServiceSpec
+from swarmpy.model.spec.swarm_image import belongs_to, is_swarm_image
 from swarmpy.model.states import MountType
-from swarmpy.model.swarm_image import belongs_to, is_swarm_image
-from swarmpy.model.template import without_owner
-from swarmpy.model.volume import OWNER_LABEL
+from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.workload.template import without_owner
 
 WORKERS_ONLY: Final = "node.role==worker"
 CONSTRAINTS_PATH: Final = "task.placement.constraints"

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.pattern import parse_pattern
+from swarmpy.model.spec.pattern import parse_pattern
 from swarmpy.template import TemplateStepBudget, parse
 from swarmpy.template.optional_fields import FreeFormMapping
 from swarmpy.template.values import FUNCTIONS, Function, Value

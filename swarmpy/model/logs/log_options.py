@@ -22,8 +22,8 @@ from swarmpy.model.logs.receivers import (
     parse_loki_url,
     parse_syslog_address,
 )
-from swarmpy.model.pattern import parse_pattern
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.pattern import parse_pattern
+from swarmpy.model.spec.service_spec import LogDriver
 
 REMOTE_DRIVERS: Final = ("syslog", "gelf", "fluentd", "loki")
 """Drivers that send logs to a remote receiver."""

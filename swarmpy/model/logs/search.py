@@ -6,9 +6,9 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.access import Grant, Role, is_granted
+from swarmpy.model.access.users import Grant, Role, is_granted
 from swarmpy.model.base import Model
-from swarmpy.model.pattern import parse_pattern
+from swarmpy.model.spec.pattern import parse_pattern
 
 MAX_LAST_LINES: Final = 10_000
 MAX_CONTEXT_LINES: Final = 1_000

@@ -3,7 +3,7 @@
 from typing import Final
 
 from swarmpy.model.base import Model
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 
 
 class LogSettings(Model, frozen=True):

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.access import LOCAL_USER, NO_QUOTA, Grant, Role
+from swarmpy.model.access.users import LOCAL_USER, NO_QUOTA, Grant, Role
 from swarmpy.model.allowlist.exceptions import parse_allow
 
 MAX_GRANTS: Final = 32

@@ -7,9 +7,9 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.alerts import MuteKind, ReceiverKind
-from swarmpy.model.issues import Severity
-from swarmpy.model.mail import MailServer, check_recipients, is_mail_address, parse_sender
+from swarmpy.model.alerts.issues import Severity
+from swarmpy.model.alerts.mail import MailServer, check_recipients, is_mail_address, parse_sender
+from swarmpy.model.alerts.receivers import MuteKind, ReceiverKind
 from swarmpy.model.validate.access import check_stack_patterns
 
 MAX_HEADERS: Final = 16

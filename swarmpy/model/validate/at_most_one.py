@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.errors import Problem
-from swarmpy.model.shared_volumes import peak_tasks
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.placement.shared_volumes import peak_tasks
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, UpdateOrder, enum_name
 
 

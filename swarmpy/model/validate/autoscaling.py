@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.model.validate.checks import check_duration
 

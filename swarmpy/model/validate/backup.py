@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.mounts import backed_up_mounts, is_per_task
-from swarmpy.model.schedule import next_run_after
-from swarmpy.model.spec import Schedule, ServiceSpec
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.spec.schedule import next_run_after
+from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 from swarmpy.model.states import ModeKind, VolumeAffinity, enum_name
+from swarmpy.model.storage.mounts import backed_up_mounts, is_per_task
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 from swarmpy.model.validate.names import check_config_or_secret_name
 

@@ -10,9 +10,9 @@ from typing import Final
 from swarmpy import units
 from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_data_path_port, is_ip_address
 from swarmpy.errors import Problem
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import NodeSpec
 from swarmpy.model.logs.settings import LogSettings
-from swarmpy.model.node import NodeSpec
 from swarmpy.model.validate.checks import check_at_least, check_labels
 from swarmpy.model.validate.mesh import check_mesh
 from swarmpy.model.validate.names import check_node_name

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import msgspec
 
 from swarmpy.errors import Problem
-from swarmpy.model.config import MAX_CONFIG_BYTES, TEMPLATE_DRIVER, ConfigSpec
-from swarmpy.model.secret import MAX_SECRET_BYTES, SecretSpec
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES, TEMPLATE_DRIVER, ConfigSpec
+from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.validate.checks import check_labels
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.model.validate.sizes import check_sizes

@@ -9,11 +9,11 @@ from typing import Final
 
 from swarmpy.errors import Problem
 from swarmpy.linux.signals import parse_signal
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.kernel import ULIMITS
-from swarmpy.model.payloads import archives, mounted_files
-from swarmpy.model.secret_variables import MAX_ENTRY_BYTES, variable_name
-from swarmpy.model.spec import ContainerSpec, FileReference, Healthcheck, PortSpec, Ulimit
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.kernel import ULIMITS
+from swarmpy.model.spec.payloads import archives, mounted_files
+from swarmpy.model.spec.secret_variables import MAX_ENTRY_BYTES, variable_name
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Healthcheck, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.checks import (
     check_at_least,

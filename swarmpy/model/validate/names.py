@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.network import CONTAINER, INGRESS, PREDEFINED
+from swarmpy.model.networking.network import CONTAINER, INGRESS, PREDEFINED
 
 MAX_NAME: Final = 63
 MAX_ALIAS: Final = 253

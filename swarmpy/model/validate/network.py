@@ -10,8 +10,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Problem
-from swarmpy.model.container import PortBinding
-from swarmpy.model.network import (
+from swarmpy.model.networking.network import (
     BRIDGE,
     CONTAINER,
     DOCKER_MTU,
@@ -28,7 +27,8 @@ from swarmpy.model.network import (
     is_exclusive_mode,
     is_network_mode,
 )
-from swarmpy.model.spec import NetworkAttachment, PortSpec
+from swarmpy.model.spec.container import PortBinding
+from swarmpy.model.spec.service_spec import NetworkAttachment, PortSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.validate.checks import check_labels
 from swarmpy.model.validate.names import check_alias, check_network_name

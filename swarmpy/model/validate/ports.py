@@ -7,9 +7,9 @@ from ipaddress import AddressValueError, IPv4Address
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport, addresses_conflict
-from swarmpy.model.network import HOST
-from swarmpy.model.spec import EndpointSpec, PortSpec, TaskSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport, addresses_conflict
+from swarmpy.model.networking.network import HOST
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, TaskSpec
 from swarmpy.model.states import EndpointMode, Runtime, enum_name
 
 MAX_PORTS: Final = 1000

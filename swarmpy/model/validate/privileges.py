@@ -8,9 +8,9 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model.kernel import DOMAIN_NAME, is_ipc_sysctl
-from swarmpy.model.seccomp import UNCONFINED, parse_profile
-from swarmpy.model.spec import ContainerSpec, Isolation
+from swarmpy.model.spec.kernel import DOMAIN_NAME, is_ipc_sysctl
+from swarmpy.model.spec.seccomp import UNCONFINED, parse_profile
+from swarmpy.model.spec.service_spec import ContainerSpec, Isolation
 from swarmpy.model.states import NamespaceMode, enum_name
 from swarmpy.model.validate.checks import check_at_least
 

@@ -6,12 +6,12 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem
-from swarmpy.model.endpoints import AppProtocol, PublishMode
-from swarmpy.model.mounts import is_per_slot, local_mounts, writable_mounts
-from swarmpy.model.network import PREDEFINED
-from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode
+from swarmpy.model.networking.network import PREDEFINED
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import EndpointMode, MountType
+from swarmpy.model.storage.mounts import is_per_slot, local_mounts, writable_mounts
 from swarmpy.model.validate.at_most_one import second_task_problem
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 

@@ -12,12 +12,12 @@ from typing import Final
 
 from swarmpy import units
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model import constraints
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.route_claims import RouteClaims
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster import constraints
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate.names import check_config_or_secret_name
+from swarmpy.model.workload.route_claims import RouteClaims
 
 MAX_ROUTES: Final = 1000
 """The limit for the whole cluster: HAProxy's configuration has a fixed number of backends."""

@@ -6,11 +6,10 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model.constraints import SERVICE, parse
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.placeholders import HOSTNAME_STEPS, NAMES, UnknownPlaceholderError, expand
-from swarmpy.model.schedule import load_timezone, next_run_after
-from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, UpdateConfig
+from swarmpy.model.cluster.constraints import SERVICE, parse
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.schedule import load_timezone, next_run_after
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, ModeKind, UpdateOrder, enum_name
 from swarmpy.model.validate.at_most_one import check_at_most_one
 from swarmpy.model.validate.autoscaling import check_autoscaling
@@ -22,6 +21,7 @@ from swarmpy.model.validate.rollout import check_rollout_policy
 from swarmpy.model.validate.routes import check_routes
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
+from swarmpy.model.workload.placeholders import HOSTNAME_STEPS, NAMES, UnknownPlaceholderError, expand
 from swarmpy.template import TemplateStepBudget, TooManyStepsError
 
 MAX_REPLICAS: Final = 1_000_000

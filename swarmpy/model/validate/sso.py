@@ -10,7 +10,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
+from swarmpy.model.access.sso import IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.access import check_name, normalize_grants
 
 MAX_RULES: Final = 256

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Problem
-from swarmpy.model.container import ContainerConfig, RestartKind
+from swarmpy.model.spec.container import ContainerConfig, RestartKind
 from swarmpy.model.validate.network import check_networks, check_standalone_options
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task

@@ -8,9 +8,9 @@ from typing import Final
 
 from swarmpy import units
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model import constraints
+from swarmpy.model.cluster import constraints
 from swarmpy.model.logs import log_options
-from swarmpy.model.spec import LogDriver, Placement, PortSpec, Resources, RestartPolicy, TaskSpec
+from swarmpy.model.spec.service_spec import LogDriver, Placement, PortSpec, Resources, RestartPolicy, TaskSpec
 from swarmpy.model.validate.checks import (
     MIN_MEMORY_BYTES,
     MIN_NANO_CPUS,

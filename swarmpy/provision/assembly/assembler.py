@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy import __version__
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.host_programs import MIN_VERSIONS
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS
 from swarmpy.provision.archive import MANIFEST, Manifest, ReleaseArchive, read_archive
 from swarmpy.provision.assembly import contents
 from swarmpy.provision.assembly.cache import DIRECTORY_VARIABLE, Cache, default_directory

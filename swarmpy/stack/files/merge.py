@@ -14,8 +14,8 @@ from functools import reduce
 from typing import Any, Final
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.endpoints import Transport, addresses_conflict
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.networking.endpoints import Transport, addresses_conflict
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.parsing.ports import parse_publish, protocol_name
 from swarmpy.stack.files.tree import RESET, YamlNode, describe_type
 

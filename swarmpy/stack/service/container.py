@@ -12,7 +12,7 @@ import msgspec
 
 from swarmpy.errors import invalid
 from swarmpy.model.logs.log_options import DRIVERS, drop_ignored_options
-from swarmpy.model.spec import HEALTHCHECK_TYPES, ContainerSpec, Healthcheck, LogDriver
+from swarmpy.model.spec.service_spec import HEALTHCHECK_TYPES, ContainerSpec, Healthcheck, LogDriver
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate.isolation import MAX_DNS_SERVERS, is_hostname
 from swarmpy.parsing.gpus import ALL_GPUS, GpuRequest, build_gpu_request, parse_gpu_count, with_gpus

@@ -7,12 +7,12 @@ from functools import partial
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.route_claims import RouteClaims
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.route_claims import RouteClaims
 from swarmpy.parsing import backup, routes
 from swarmpy.parsing.autoscaling import SETTINGS as AUTOSCALING_SETTINGS
 from swarmpy.parsing.autoscaling import PolicyFields

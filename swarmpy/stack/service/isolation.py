@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from swarmpy.errors import invalid
-from swarmpy.model.kernel import is_namespaced
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.kernel import is_namespaced
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode, enum_name
 from swarmpy.parsing.privileges import SECURITY_FIELDS, device_mapping, parse_device, parse_security_option
 from swarmpy.stack import values

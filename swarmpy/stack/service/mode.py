@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.model.spec import OmittedSettings, Schedule, ServiceMode, ServiceSpec, UpdateConfig, with_replicas
+from swarmpy.model.spec.service_spec import (
+    OmittedSettings,
+    Schedule,
+    ServiceMode,
+    ServiceSpec,
+    UpdateConfig,
+    with_replicas,
+)
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.parsing.normalization import exclusive_port
 from swarmpy.stack import values

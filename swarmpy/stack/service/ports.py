@@ -9,8 +9,8 @@ import msgspec
 
 from swarmpy.addresses import is_ip_address
 from swarmpy.errors import invalid
-from swarmpy.model.endpoints import published_ports_conflict
-from swarmpy.model.spec import PortSpec, ServiceSpec
+from swarmpy.model.networking.endpoints import published_ports_conflict
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.validate.ports import MAX_PORTS
 from swarmpy.parsing.ports import MODES, build_port_specs, deduplicate_ports, parse_expose, parse_publish

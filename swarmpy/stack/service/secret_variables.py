@@ -11,8 +11,8 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.secret_variables import REFERENCE, REFERENCE_PREFIX, reference_texts, variable_reference
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.secret_variables import REFERENCE, REFERENCE_PREFIX, reference_texts, variable_reference
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.stack.configs_secrets import StackConfigOrSecret
 from swarmpy.stack.diagnostics import StackDiagnostics, did_you_mean
 from swarmpy.stack.files.merge import as_pairs

@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import LOCAL, find_option_error
+from swarmpy.model.storage.volume import LOCAL, find_option_error
 from swarmpy.parsing.mounts import PROPAGATIONS, VOLUME_OPTIONS, WINDOWS_PATH, build_mount, parse_tmpfs, parse_volume
 from swarmpy.parsing.normalization import normalize_volume_options
 from swarmpy.stack import values

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from scripts.cluster.polling import until
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.worker.edge.config import ADMIN_SOCKET
 from tests.support.edge import App, backend
 from tests.support.edge_site import HOST, grpc_task, plain

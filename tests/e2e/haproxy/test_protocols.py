@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster.polling import until
-from swarmpy.model.endpoints import Backend, HostPort
-from swarmpy.model.route import HEADER_LIMIT_KIB
+from swarmpy.model.networking.endpoints import Backend, HostPort
+from swarmpy.model.networking.route import HEADER_LIMIT_KIB
 from swarmpy.worker.edge import config
 from tests.support.edge import LOCALHOST, TARGET, App, backend, self_signed, serving, trusting
 from tests.support.edge_site import (

@@ -12,7 +12,7 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from scripts.cluster.polling import until
-from swarmpy.model.route import ProxyProtocolSpec
+from swarmpy.model.networking.route import ProxyProtocolSpec
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.config import HEALTH_PATH
 from tests.support.edge import LOCALHOST, Response, unverified

@@ -10,8 +10,8 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster.polling import until
-from swarmpy.model.endpoints import Backend, HostPort
-from swarmpy.model.route import RouteSpec
+from swarmpy.model.networking.endpoints import Backend, HostPort
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.worker.edge.config import HEALTH_PATH
 from tests.support.edge import LOCALHOST, TARGET, self_signed, trusting, unverified
 from tests.support.edge_site import CERTIFICATE, HOST, HTPASSWD, SECURE, TLS, plain, seen_by_task

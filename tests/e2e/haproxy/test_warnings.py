@@ -6,7 +6,7 @@ import subprocess
 import pytest
 
 from swarmpy.daemon import haproxy
-from swarmpy.model.route import ProxyProtocolSpec
+from swarmpy.model.networking.route import ProxyProtocolSpec
 from tests.support.edge_site import new_rig, plain
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy")]

@@ -13,7 +13,7 @@ from typing import Final
 
 import pytest
 
-from swarmpy.model.network_keys import ROTATION_INTERVAL_S, KeyRing, rotate_if_due
+from swarmpy.model.networking.network_keys import ROTATION_INTERVAL_S, KeyRing, rotate_if_due
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from tests.support.netlab import Namespace, NetworkLab, udp_probe, udp_server

@@ -17,8 +17,8 @@ from structlog.testing import capture_logs
 
 from swarmpy.clock import SystemClock
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint, ServiceNetwork
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint, ServiceNetwork
+from swarmpy.model.networking.network import NetworkRow
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket

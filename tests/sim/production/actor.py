@@ -9,8 +9,8 @@ from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.cluster import MANAGER, SimulatedCluster
 from tests.sim.production.model import DEPLOYER, WEB, LiveSettings, Model

@@ -11,10 +11,10 @@ from msgspec.structs import replace
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
-from swarmpy.model.backup import BackupPoint, SavedBackup
-from swarmpy.model.backup_history import OwnerRecord, mark_shrunk
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.backup_target import RepositoryAccess
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.storage.backup import BackupPoint, SavedBackup
+from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from tests.sim.production.disks import Disks
 from tests.sim.production.worker import Worker
 

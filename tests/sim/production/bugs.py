@@ -30,12 +30,12 @@ from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import affinity, groups, recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
-from swarmpy.model import absence, run_once
-from swarmpy.model.operation import OperationKind
-from swarmpy.model.spec import ServiceMode
-from swarmpy.model.state_history import StateHistory
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.cluster.state_history import StateHistory
+from swarmpy.model.reports.operation import OperationKind
+from swarmpy.model.spec.service_spec import ServiceMode
+from swarmpy.model.workload import absence, run_once
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
 from swarmpy.worker.task import health_monitor
 from tests.sim.production.worker import Worker

@@ -61,19 +61,19 @@ from swarmpy.manager.transfers.loop import TransferRunner
 from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster, ClusterSpec, RootCA
-from swarmpy.model.endpoints import Backend, SmokeTest, TargetPort, backends_for
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.mesh import MeshPhase
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.ping import PingResult
-from swarmpy.model.reboot import NodeReboot
-from swarmpy.model.route_status import RouteListing
-from swarmpy.model.service import Service
-from swarmpy.model.smoke_test import NO_RESPONSE
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, RootCA
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.cluster.reboot import NodeReboot
+from swarmpy.model.networking.endpoints import Backend, SmokeTest, TargetPort, backends_for
+from swarmpy.model.networking.mesh import MeshPhase
+from swarmpy.model.networking.ping import PingResult
+from swarmpy.model.networking.route_status import RouteListing
 from swarmpy.model.states import NodeRole
-from swarmpy.model.task import Task
-from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.smoke_test import NO_RESPONSE
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.rpc.policy import PACKAGE
 from swarmpy.security.names import CertificateSubject

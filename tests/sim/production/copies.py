@@ -13,8 +13,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.spec import ContainerSpec, Mount, Placement, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, Placement, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Defaults, MountType
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto

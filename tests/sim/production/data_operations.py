@@ -7,12 +7,12 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import BACKUP_TARGETS
-from swarmpy.model.backup_policy import BackupMode
-from swarmpy.model.backup_target import TargetAccess, TargetCredentials
-from swarmpy.model.issues import Condition
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.backup_policy import BackupMode
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import Availability, NodeState
-from swarmpy.model.volume_transfer import VolumeTransfer, staging_name
+from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials
+from swarmpy.model.storage.volume_transfer import VolumeTransfer, staging_name
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.recovery_key import new_recovery_key
 from tests.sim.production.actor import Actor, operation

@@ -16,9 +16,9 @@ from collections import defaultdict
 
 from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.states import TaskState
-from swarmpy.model.upgrade import UpgradeState
-from swarmpy.model.volume_transfer import TransferKind, TransferStep, VolumeTransfer
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.disks import is_staging
 from tests.sim.production.lineage import Lineage, last_write

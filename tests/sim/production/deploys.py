@@ -9,8 +9,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.rpc.convert import from_proto
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import OPERATOR, STACK, Model

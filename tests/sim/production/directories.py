@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.shared_volumes import GROUP_LABEL
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Mount, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, MountType
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation

@@ -9,10 +9,10 @@ from contextlib import ExitStack
 
 from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, not_found, precondition
-from swarmpy.model.copy_check import CopyCheck
-from swarmpy.model.service import ServiceVersion
 from swarmpy.model.states import TaskState
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.copy_check import CopyCheck
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import ServiceVersion
 from tests.sim.production.worker import Worker
 
 CALL_S = 1.0

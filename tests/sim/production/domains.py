@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import DNS_ZONES
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.route import AcmeDnsSpec
-from swarmpy.model.secret import SecretSpec
+from swarmpy.model.networking.route import AcmeDnsSpec
+from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.model import ADMIN

@@ -8,11 +8,11 @@ from msgspec.structs import replace
 
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.store.tables import SWARM_IMAGES, TASKS
-from swarmpy.model.issues import ClusterIssue, Remedy
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Remedy
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
+from swarmpy.model.spec.swarm_image import COPIES
 from swarmpy.model.states import TaskState
-from swarmpy.model.swarm_image import COPIES
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import MANAGER, NODE_NAMES

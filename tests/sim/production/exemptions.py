@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.rpc.policy import PACKAGE, POLICIES, Audit, Policy, Runs, Users
 
 _EXEMPTIONS = {

@@ -10,10 +10,10 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.issues import Severity
-from swarmpy.model.rollout_progress import is_rolling_out
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.issues import Severity
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Availability, Defaults, UpdateState
+from swarmpy.model.workload.rollout_progress import is_rolling_out
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import health_services as services
 from tests.sim.production.actor import Actor, operation

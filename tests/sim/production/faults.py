@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.model.states import NodeState
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume_copy import VolumeCopy
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import NODE_NAMES
 from tests.sim.production.data_operations import DataOperations

@@ -6,9 +6,9 @@ import random
 
 from msgspec.structs import replace
 
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import (
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
     Mount,

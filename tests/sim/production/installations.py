@@ -9,8 +9,8 @@ from typing import Self
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage
-from swarmpy.model.upgrade import UpgradeArchive
+from swarmpy.model.cluster.upgrade import UpgradeArchive
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from tests.sim.production.worker import Worker
 
 IMAGE_COPY_S = 2.0

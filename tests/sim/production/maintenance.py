@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.store.tables import UPGRADES
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, UpgradeAction, UpgradeArchive, UpgradeState
 from swarmpy.model.states import Availability, NodeState
-from swarmpy.model.upgrade import UPGRADE_ID, UpgradeAction, UpgradeArchive, UpgradeState
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import NODE_NAMES

@@ -7,8 +7,8 @@ import hashlib
 
 from msgspec.structs import replace
 
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
 
 
 def key_of(name: str) -> str:

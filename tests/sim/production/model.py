@@ -11,11 +11,10 @@ from msgspec.structs import replace
 
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.secret_variables import variable_reference
-from swarmpy.model.service import RegistryAuth, Service
-from swarmpy.model.spec import (
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.secret_variables import variable_reference
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     EndpointSpec,
@@ -29,6 +28,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import MountType, UpdateOrder
+from swarmpy.model.workload.service import RegistryAuth, Service
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.lineage import Lineage
 from tests.sim.production.waiver import Waiver

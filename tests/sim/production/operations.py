@@ -16,18 +16,18 @@ from swarmpy.manager.store.tables import SECRETS, SERVICES, SWARM_IMAGES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.deploy_run import DeployEventKind, DesiredService
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_progress import awaited_action, is_update_open
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route import ProxyProtocolSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
+from swarmpy.model.deploys.deploy_run import DeployEventKind, DesiredService
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.networking.route import ProxyProtocolSpec
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, OmittedSettings, ServiceSpec, UpdateConfig
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import Defaults, FailureAction, UpdateState
-from swarmpy.model.swarm_image import is_swarm_image
-from swarmpy.model.template import lasting_template
+from swarmpy.model.workload.rollout_progress import awaited_action, is_update_open
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.template import lasting_template
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation

@@ -6,8 +6,8 @@ import random
 
 from msgspec.structs import replace
 
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import (
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
     Mount,

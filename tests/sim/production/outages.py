@@ -17,9 +17,9 @@ from swarmpy.manager.access.caller import acting_as
 from swarmpy.manager.api.event_history import EventHistory
 from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.issues import ClusterIssue, Severity
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Severity
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Availability, NodeState, RunState, TaskState
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import outage_services as services

@@ -6,8 +6,8 @@ The other rules cover the rest: running tasks keep their traffic (5), and all se
 from __future__ import annotations
 
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICES, STACK_DEPLOYS, TASKS
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.states import NodeState
 from swarmpy.reasons import Reason
 from tests.sim.production.actor import Actor, operation

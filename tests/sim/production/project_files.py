@@ -5,8 +5,8 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import PAYLOADS, SECRETS
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.spec import STACK_LABEL, FileReference, ServiceSpec
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import ADMIN, STACK, Model

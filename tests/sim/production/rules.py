@@ -19,12 +19,12 @@ from __future__ import annotations
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.issues import Condition
-from swarmpy.model.rollout_progress import is_update_open, requested_action
-from swarmpy.model.rollout_status import RolloutAction
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.rollout_progress import is_update_open, requested_action
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.verdict import VerdictState
 from tests.sim.production.cluster import MANAGER, SimulatedCluster
 from tests.sim.production.deploys import check_results
 from tests.sim.production.model import ADMIN, OFFICE, QUORUM, SITE, WEB, LiveSettings, Model

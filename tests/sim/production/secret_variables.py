@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
-from swarmpy.model.secret_variables import secret_variables
+from swarmpy.model.spec.secret_variables import secret_variables
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import PASSWORD_VARIABLE, WEB
 

@@ -8,11 +8,11 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS, TASKS
-from swarmpy.model import colocation
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.node import Node
-from swarmpy.model.shared_volumes import GROUP_LABEL
-from swarmpy.model.spec import Mount, ServiceMode, ServiceSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.service_spec import Mount, ServiceMode, ServiceSpec
 from swarmpy.model.states import Defaults, MountType, UpdateOrder
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop

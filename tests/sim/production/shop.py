@@ -13,13 +13,13 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
 from swarmpy.model import features
-from swarmpy.model.node import ManagerStatus
-from swarmpy.model.reboot import RebootStep
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import ManagerStatus
+from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Availability
-from swarmpy.model.task import Task
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster
 from tests.sim.production.model import ADMIN, WEB, Model, image

@@ -9,9 +9,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.host_programs import ProgramFault, ProgramUse
-from swarmpy.model.issues import Condition
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.worker.programs.disk import failure_fault, stall_fault
 from tests.sim.production.actor import operation
 from tests.sim.production.cluster import MANAGER, NODE_NAMES

@@ -12,8 +12,8 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.spec import Placement, ServiceSpec
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.spec.service_spec import Placement, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
 from tests.sim.production.checked_worker import CheckedWorker
 from tests.sim.production.cluster import SimulatedCluster, simulated_cluster

@@ -12,12 +12,12 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys.refusals import INTERNAL_ERROR
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import Defaults
-from swarmpy.model.deploy_report import group_changes, lasting_changes
-from swarmpy.model.deploy_run import DesiredService
-from swarmpy.model.deploys import DeployResult, StackDeploy
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import Defaults
+from swarmpy.model.deploys.deploy_report import group_changes, lasting_changes
+from swarmpy.model.deploys.deploy_run import DesiredService
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Healthcheck,

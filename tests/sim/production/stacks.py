@@ -16,12 +16,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.deploy_run import DesiredService
-from swarmpy.model.deploys import DeployResult
-from swarmpy.model.restart import MAX_BACKOFF_S
-from swarmpy.model.run_once import runs_once, with_restart_condition
-from swarmpy.model.spec import RestartPolicy, ServiceMode
+from swarmpy.model.deploys.deploy_run import DesiredService
+from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode
 from swarmpy.model.states import ModeKind, RestartCondition
+from swarmpy.model.workload.restart import MAX_BACKOFF_S
+from swarmpy.model.workload.run_once import runs_once, with_restart_condition
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.model import Model, image
 from tests.sim.production.stack_releases import APP, Releases, service

@@ -31,24 +31,24 @@ from swarmpy.api.v1 import edge_pb2
 from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import local_restart
-from swarmpy.model.endpoints import HostPort, decoder
-from swarmpy.model.firewall import FirewallSettings
-from swarmpy.model.host_programs import ProgramFault, ProgramUse, explain_faults
-from swarmpy.model.image_volumes import unnamed_data_paths
-from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
-from swarmpy.model.mounts import local_mounts
-from swarmpy.model.node import Capability, NodeDescription, Platform
-from swarmpy.model.placeholders import expand, placeholder_values
-from swarmpy.model.route import EdgeSpec, RouteSpec
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.firewall import FirewallSettings
+from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, explain_faults
+from swarmpy.model.cluster.node import Capability, NodeDescription, Platform
+from swarmpy.model.networking.endpoints import HostPort, decoder
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec
+from swarmpy.model.reports.stats_report import MIN_PERIOD_S, StatsReport
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.stats_report import MIN_PERIOD_S, StatsReport
-from swarmpy.model.task import LocalRestarts, TaskStatus
-from swarmpy.model.volume_claim import slot_key
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.image_volumes import unnamed_data_paths
+from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.volume_claim import slot_key
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.workload import local_restart
+from swarmpy.model.workload.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
+from swarmpy.model.workload.placeholders import expand, placeholder_values
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import LocalRestarts, TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.dataplane.endpoints import EndpointTable

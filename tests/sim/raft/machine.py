@@ -16,7 +16,7 @@ from swarmpy.manager.raft.types import EntryKind
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from tests.sim.raft.history import Kind, Operation
 from tests.sim.raft.loop import Event
 from tests.sim.raft.shadow import ViolationError

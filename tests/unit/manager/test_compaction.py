@@ -14,8 +14,8 @@ from swarmpy.manager.compaction import CHECK_INTERVAL_S, MIN_LOG_LIMIT_BYTES, RE
 from swarmpy.manager.raft.types import LogPosition, RaftRole, RaftStatus, SnapshotMark
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node
 from tests.support.clock import FakeClock
 from tests.support.store import put, running_store
 

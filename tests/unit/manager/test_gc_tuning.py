@@ -11,7 +11,7 @@ from swarmpy.manager import gc_tuning
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 
 

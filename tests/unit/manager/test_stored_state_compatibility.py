@@ -10,7 +10,7 @@ import pytest
 from scripts.keep_state import NODE, ROWS, SAVED, dump_rows, read_state, read_unlock_key
 from swarmpy.manager.recovery.source import read_file
 from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, TABLES
-from swarmpy.model.spec_fields import fields_by_path, paths_in_use
+from swarmpy.model.spec.fields import fields_by_path, paths_in_use
 from swarmpy.security import identity
 from tests.support.release_states import STATES, level_of, missing_fields, unpack
 

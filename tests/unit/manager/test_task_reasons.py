@@ -20,7 +20,7 @@ from swarmpy.manager.policy.pending_reasons import (
 from swarmpy.manager.scheduler.placement import format_pending_reason
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.workload.task import Task, TaskStatus
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store

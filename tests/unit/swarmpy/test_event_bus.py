@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.event_bus import EventBus
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 from tests.support.clock import FakeClock
 
 

@@ -11,7 +11,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
 from swarmpy.worker.network.records import TaskNetworkConfigStore
 from swarmpy.worker.network.wiring import TaskNetworkConfig
 from swarmpy.worker.standalone.local.addresses import with_subnet

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import PortHistory, TargetPort
-from swarmpy.model.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.endpoints import PortHistory, TargetPort
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.model.states import TaskState
 from swarmpy.worker.assignments import (
     Assignment,

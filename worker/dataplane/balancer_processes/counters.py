@@ -9,7 +9,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.stats_report import MAX_ROWS, Traffic
+from swarmpy.model.reports.stats_report import MAX_ROWS, Traffic
 from swarmpy.worker.dataplane.proxy.api import TrafficCounterRow
 
 _KEY_FIELDS: Final = ("service_id", "port", "transport", "task_id")

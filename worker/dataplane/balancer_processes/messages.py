@@ -8,9 +8,9 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-from swarmpy.model.endpoints import Backend, ServiceEndpoint
-from swarmpy.model.stats_report import Traffic
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.networking.endpoints import Backend, ServiceEndpoint
+from swarmpy.model.reports.stats_report import Traffic
+from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.worker.dataplane.protocol import Message
 from swarmpy.worker.dataplane.proxy.api import ConnectionRoute, TrafficCounterRow
 

@@ -14,7 +14,7 @@ from swarmpy import log as logs
 from swarmpy.aio.workarounds import backport_timeout_fix
 from swarmpy.bootstrap import startup
 from swarmpy.clock import Clock, SystemClock
-from swarmpy.model.version_counts import REPORT_INTERVAL_S
+from swarmpy.model.reports.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.protocol import FrameDecoder

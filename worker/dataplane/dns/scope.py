@@ -33,8 +33,8 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.model.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.networking.endpoints import Backend, HostPort, Neighbour, ServiceEndpoint, ServiceNetwork
+from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.worker.dataplane.dns.view import (
     CANARY,
     DnsMissReason,

@@ -18,8 +18,8 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.model.endpoints import Backend, ServiceEndpoint, Transport
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.networking.endpoints import Backend, ServiceEndpoint, Transport
+from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.worker.dataplane.dns.zone import APEX, ResolvedName, ServiceNameTarget, Zone, render_vip
 
 _TRANSPORTS: Final = {"_tcp": Transport.TCP, "_udp": Transport.UDP}

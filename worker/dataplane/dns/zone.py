@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.model.endpoints import Backend, ServiceEndpoint, Transport
+from swarmpy.model.networking.endpoints import Backend, ServiceEndpoint, Transport
 from swarmpy.worker.dataplane.dns.local_names import LocalNetworkNameIndex
 from swarmpy.worker.dataplane.dns.wire import MAX_LABEL
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable

@@ -6,7 +6,7 @@ import resource
 from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple
 
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 
 TransportName = Literal["tcp", "udp"]
 TRANSPORT_NAMES: Final[dict[Transport, TransportName]] = {Transport.TCP: "tcp", Transport.UDP: "udp"}

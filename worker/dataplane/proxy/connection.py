@@ -11,7 +11,7 @@ from typing import Final
 
 from swarmpy.addresses import IPV6_CLIENT_TOS
 from swarmpy.clock import Clock
-from swarmpy.model.endpoints import Backend
+from swarmpy.model.networking.endpoints import Backend
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute
 from swarmpy.worker.dataplane.proxy.deadlines import ExpiryQueue
 from swarmpy.worker.dataplane.proxy.pool import (

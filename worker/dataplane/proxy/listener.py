@@ -8,7 +8,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
+from swarmpy.model.networking.endpoints import AppProtocol, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.admission import admit, hand_over
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.version_counts import VersionCounts
 
 MAX_SWITCHES_PER_S: Final = 100
 """Limits how often connections switch to another service version.

@@ -13,7 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import structlog
 
-from swarmpy.model.endpoints import WAKE_TIMEOUT_S, ServiceEndpoint, ServicePort
+from swarmpy.model.networking.endpoints import WAKE_TIMEOUT_S, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, PooledBackend, client_tos

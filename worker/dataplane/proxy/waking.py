@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from swarmpy.model.endpoints import WAKE_CLIENTS_PER_S
+from swarmpy.model.networking.endpoints import WAKE_CLIENTS_PER_S
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, StreamClient
 
 _INTERVAL_S: Final = 0.01

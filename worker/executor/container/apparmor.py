@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.seccomp import UNCONFINED
+from swarmpy.model.spec.seccomp import UNCONFINED
 
 DEFAULT_PROFILE: Final = "swarmpy-default"
 _PARSER: Final = "apparmor_parser"

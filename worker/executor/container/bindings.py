@@ -7,9 +7,9 @@ import socket
 from typing import Final
 
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model import network
-from swarmpy.model.container import PortBinding
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, HostPort, ServicePort, Transport, addresses_conflict
+from swarmpy.model.networking import network
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, HostPort, ServicePort, Transport, addresses_conflict
+from swarmpy.model.spec.container import PortBinding
 from swarmpy.model.states import enum_name
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.ports import PortPool

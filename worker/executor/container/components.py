@@ -18,8 +18,8 @@ from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.docker_json.identifiers import layer_file
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import VOLUME_DRIVER_PREFIX, NodeDescription
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.cluster.node import VOLUME_DRIVER_PREFIX, NodeDescription
+from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.security.identity import Identity

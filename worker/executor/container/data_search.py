@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarmpy.model.engines import (
+from swarmpy.model.storage.engines import (
     DATABASE_MARKERS,
     DATABASE_SUFFIXES,
     JOURNAL_SUFFIXES,

@@ -17,12 +17,12 @@ from swarmpy.aio.cancellation import race
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from swarmpy.model import network
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.host_programs import ProgramUse, faults_for
-from swarmpy.model.payloads import writable_archives
-from swarmpy.model.required_capabilities import program_uses, runtime_use
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.cluster.host_programs import ProgramUse, faults_for
+from swarmpy.model.networking import network
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.placement.required_capabilities import program_uses, runtime_use
+from swarmpy.model.spec.payloads import writable_archives
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.units import is_whole_number
 from swarmpy.worker.assignments import Assignment

@@ -13,7 +13,7 @@ from typing import Final
 
 from swarmpy.errors import precondition
 from swarmpy.linux import cgroup_support
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.worker.oci.capabilities import capabilities_from_mask
 from swarmpy.worker.oci.inputs import Device, NodeContainerFeatures
 

@@ -1,6 +1,6 @@
 """Turns a task's anonymous volumes into image volumes: named volumes at the `VOLUME` paths of its image.
 
-`swarmpy/model/image_volumes.py` explains image volumes.
+`swarmpy/model/storage/image_volumes.py` explains image volumes.
 """
 
 from __future__ import annotations
@@ -16,13 +16,13 @@ import structlog
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.files import sync_file_system, write_atomic
-from swarmpy.model.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
-from swarmpy.model.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
-from swarmpy.model.hook import is_hook_job
-from swarmpy.model.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths, volume_name
-from swarmpy.model.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
-from swarmpy.model.spec import STACK_LABEL, Mount
-from swarmpy.model.volume_transfer import replaced_name
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
+from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
+from swarmpy.model.storage.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
+from swarmpy.model.storage.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths, volume_name
+from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
+from swarmpy.model.storage.volume_transfer import replaced_name
+from swarmpy.model.workload.hook import is_hook_job
 from swarmpy.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from swarmpy.model.network import BRIDGE
+from swarmpy.model.networking.network import BRIDGE
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles
 

@@ -13,12 +13,12 @@ from typing import Any, Final, TypeVar
 from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import new_id
-from swarmpy.model.hook import owner_name
-from swarmpy.model.mounts import normalize_path, writable_mounts
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import PROJECT_PATH_LABEL
-from swarmpy.model.volume_claim import slot_key
+from swarmpy.model.storage.mounts import normalize_path, writable_mounts
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
+from swarmpy.model.storage.volume_claim import slot_key
+from swarmpy.model.workload.hook import owner_name
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount

@@ -16,7 +16,7 @@ from swarmpy import units
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import invalid, precondition
 from swarmpy.linux.json_lines import is_listening
-from swarmpy.model.spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, ContainerSpec, Mount
+from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.parsing import engine_paths
 from swarmpy.worker.assignments import Assignment

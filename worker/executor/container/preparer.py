@@ -13,10 +13,10 @@ from typing import Any, Final
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.ids import short_id
-from swarmpy.model.container import HostConfig
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.kernel import DOMAIN_NAME
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Isolation, TaskSpec
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.container import HostConfig
+from swarmpy.model.spec.kernel import DOMAIN_NAME
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials

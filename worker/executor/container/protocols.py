@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import Protocol
 
-from swarmpy.model.endpoints import HostPort
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.registry.credentials import Credentials
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Container, Event, Mount, Process, ProcessExit

@@ -24,13 +24,13 @@ from msgspec.structs import replace
 from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.engines import is_scratch
-from swarmpy.model.helper_services import helped_name, is_helper
-from swarmpy.model.payloads import writable_archives
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.spec.payloads import writable_archives
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.unsaved_files import MAX_REPORTED, UnsavedFiles, with_path
-from swarmpy.model.volume import LOCAL
+from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.unsaved_files import MAX_REPORTED, UnsavedFiles, with_path
+from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.trees import ignore_error, raise_error, walk
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation

@@ -18,11 +18,11 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.model.hook import is_hook_job, owner_name
-from swarmpy.model.image_volumes import merges_new_files, volume_name
-from swarmpy.model.mounts import backed_up_mounts, normalize_path
-from swarmpy.model.spec import STACK_LABEL, Mount
-from swarmpy.model.swarm_image import is_swarm_image
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
+from swarmpy.model.spec.swarm_image import is_swarm_image
+from swarmpy.model.storage.image_volumes import merges_new_files, volume_name
+from swarmpy.model.storage.mounts import backed_up_mounts, normalize_path
+from swarmpy.model.workload.hook import is_hook_job, owner_name
 from swarmpy.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation

@@ -26,7 +26,7 @@ from swarmpy.model.logs.receivers import (
     parse_loki_url,
     parse_syslog_address,
 )
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.sending.connection import LogReceiverConnection, connect
 from swarmpy.worker.logs.sending.encoders import JOURNAL_SOCKET as JOURNAL
 from swarmpy.worker.logs.sending.encoders import (

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from typing import Final
 
-from swarmpy.model.network_keys import KeyRing, NetworkKey, active_key
+from swarmpy.model.networking.network_keys import KeyRing, NetworkKey, active_key
 
 CIPHER_KEY_BYTES: Final = 16
 HASH_KEY_BYTES: Final = 32

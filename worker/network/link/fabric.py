@@ -16,7 +16,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.model.network import derive_mac_address
+from swarmpy.model.networking.network import derive_mac_address
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.network.link import forwarding, messages, mtu, names, offload, sysctl
 from swarmpy.worker.network.link.forwarding import ForwardingEntries, ForwardingEntriesDiff, Neighbour, RemoteEndpoint

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Address
 from typing import Final
 
-from swarmpy.model.network import derive_mac_address
+from swarmpy.model.networking.network import derive_mac_address
 
 _LOOPBACK_PORTS: Final = range(10000, 20000)
 """VXLAN ports for nodes on loopback addresses: below the task ports (20000 and up) and the ephemeral range."""

@@ -20,7 +20,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.files import make_directory, write_atomic
-from swarmpy.model.network import derive_mac_address
+from swarmpy.model.networking.network import derive_mac_address
 from swarmpy.worker.network.link import messages, mtu, names, routing, sysctl
 from swarmpy.worker.network.link.leases import AddressLeaseStore
 from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig

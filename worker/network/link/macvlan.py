@@ -19,7 +19,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.network import derive_mac_address
+from swarmpy.model.networking.network import derive_mac_address
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.network.link import macvlan_messages, messages, sysctl
 from swarmpy.worker.network.link.macvlan_messages import Macvlan

@@ -8,7 +8,7 @@ from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.subnets import CLOUD_PREFIX_LENGTH
+from swarmpy.model.networking.subnets import CLOUD_PREFIX_LENGTH
 
 SUBNET_BITS: Final = 20
 _SMALLEST_BITS: Final = 29

@@ -28,8 +28,8 @@ from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.files import make_directory
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh import support

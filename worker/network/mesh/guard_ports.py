@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 from typing import NamedTuple
 
-from swarmpy.model.endpoints import WILDCARD_ADDRESS, PublishMode, ServiceEndpoint, TaskHostPorts, Transport
+from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, PublishMode, ServiceEndpoint, TaskHostPorts, Transport
 from swarmpy.worker.network.view import ipv4_addresses
 
 

@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftBatch, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from ipaddress import IPv4Address, IPv4Network, ip_address
 
-from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.link.forwarding import Neighbour
 
 

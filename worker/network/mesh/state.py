@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.files import make_directory, write_atomic
 from swarmpy.model.base import Model
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 
 _KEY_CHARACTERS: Final = 44
 _log: Final = structlog.get_logger()

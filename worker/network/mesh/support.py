@@ -12,8 +12,8 @@ from typing import Final
 from swarmpy.daemon import wireguard_go
 from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshDriver
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import MeshDriver
 from swarmpy.model.validate.mesh import with_initial_mesh_range
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.host import NodeEnvironment

@@ -7,7 +7,7 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from ipaddress import IPv4Address, IPv4Interface
 
-from swarmpy.model.endpoints import TargetPort
+from swarmpy.model.networking.endpoints import TargetPort
 
 WithdrawnBackends = frozenset[tuple[IPv4Address, IPv4Address]]
 """(VIP, backend) pairs for which the backend no longer gets new connections."""

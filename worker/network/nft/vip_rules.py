@@ -19,7 +19,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.machine.netfilter.batch import (
     NetfilterHook,
     NftBaseChain,

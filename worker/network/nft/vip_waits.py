@@ -19,7 +19,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import WAKE_TIMEOUT_S
+from swarmpy.model.networking.endpoints import WAKE_TIMEOUT_S
 from swarmpy.worker.machine.netfilter.batch import (
     NetfilterHook,
     NftBaseChain,

@@ -27,7 +27,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from swarmpy.model.ping import LOSSY_FROM, PeerFault
+from swarmpy.model.networking.ping import LOSSY_FROM, PeerFault
 
 STEP_S: Final = 0.025
 """How often responses are collected while probes are outstanding. This is also the resolution of round-trip times."""

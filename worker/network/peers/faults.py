@@ -10,7 +10,7 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
-from swarmpy.model.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
+from swarmpy.model.networking.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayPath

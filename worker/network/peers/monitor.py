@@ -15,8 +15,8 @@ import structlog
 from swarmpy.addresses import ECHO_PORT, is_ip_address
 from swarmpy.aio.repeat import Repeat, repeat
 from swarmpy.clock import Clock
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress, Transport
-from swarmpy.model.ping import PeerFault
+from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress, Transport
+from swarmpy.model.networking.ping import PeerFault
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
 

@@ -20,7 +20,7 @@ import structlog
 
 from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
-from swarmpy.model.ping import OverlayKind
+from swarmpy.model.networking.ping import OverlayKind
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT, SERIES_PROBES, probe_until_answered, start_probe
 from swarmpy.worker.network.peers.monitor import PeerMonitor

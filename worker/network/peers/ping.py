@@ -19,7 +19,7 @@ from swarmpy.api.v1 import ping_pb2 as pb
 from swarmpy.api.v1 import ping_pb2_grpc
 from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import invalid, precondition
-from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement
+from swarmpy.model.networking.ping import MAX_PING_NODES, PathMeasurement
 from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 from swarmpy.worker.network.peers.echo import measure_mtu
 from swarmpy.worker.network.peers.monitor import can_probe

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from swarmpy.model.stats_report import ResourceSample
+from swarmpy.model.reports.stats_report import ResourceSample
 
 
 class ResourceCounters(NamedTuple):

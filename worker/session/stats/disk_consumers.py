@@ -15,7 +15,7 @@ import structlog
 
 from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.stats_report import DISK_RECOVERED, MAX_CONSUMERS, MAX_NAME_LENGTH, DiskConsumer, DiskSample
+from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, MAX_NAME_LENGTH, DiskConsumer, DiskSample
 from swarmpy.trees import measure_tree
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.task.runner import TaskRunner

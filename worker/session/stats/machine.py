@@ -9,7 +9,7 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from swarmpy.model.stats_report import DiskSample
+from swarmpy.model.reports.stats_report import DiskSample
 from swarmpy.worker.machine.kernel_files import TICKS_PER_S, find_value, read_file, read_interfaces, sum_interfaces
 from swarmpy.worker.machine.memory import read_memory
 from swarmpy.worker.session.stats.counters import ResourceCounters

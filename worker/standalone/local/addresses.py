@@ -8,10 +8,10 @@ from ipaddress import IPv4Address, IPv4Network
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.model.network import Network, NetworkSpec, is_network_mode
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.spec import NetworkAttachment
-from swarmpy.model.subnets import check_address
+from swarmpy.model.networking.network import Network, NetworkSpec, is_network_mode
+from swarmpy.model.networking.subnets import check_address
+from swarmpy.model.spec.service_spec import NetworkAttachment
+from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.standalone.record import ContainerRecord

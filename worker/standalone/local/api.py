@@ -12,7 +12,7 @@ from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found
 from swarmpy.event_bus import EventBus
 from swarmpy.ids import new_id
-from swarmpy.model.network import BRIDGE, Network, NetworkRow, NetworkSpec
+from swarmpy.model.networking.network import BRIDGE, Network, NetworkRow, NetworkSpec
 from swarmpy.model.states import NetworkDriver, enum_name
 from swarmpy.model.validate import validate_local_network
 from swarmpy.reasons import Reason

@@ -7,7 +7,7 @@ from typing import Any, cast
 from swarmpy.api.v1 import local_networks_pb2 as pb
 from swarmpy.api.v1 import local_networks_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.model.network import BRIDGE, Network, NetworkSpec
+from swarmpy.model.networking.network import BRIDGE, Network, NetworkSpec
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.worker.standalone.local.api import NetworkApi
 

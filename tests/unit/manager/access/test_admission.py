@@ -9,16 +9,14 @@ from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.spec import (
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import (
     DeviceMapping,
     EndpointSpec,
     FileReference,
@@ -33,9 +31,11 @@ from swarmpy.model.spec import (
     Ulimit,
 )
 from swarmpy.model.states import ModeKind, MountType, NamespaceMode, NetworkDriver, Runtime, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.template import task_template
-from swarmpy.model.volume import OWNER_LABEL
+from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import UpdateStatus
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import task_template
 from tests.support.api import expect_error
 from tests.support.deployers import acting, changed, deployer, in_stack, service_spec, two_stacks
 

@@ -4,12 +4,12 @@ import pytest
 
 from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, EndpointSpec, PortSpec
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, PortSpec
+from swarmpy.model.workload.service import Service
 from tests.support.api import expect_error, web_spec
 from tests.support.deployers import service_spec
 from tests.support.users import grant

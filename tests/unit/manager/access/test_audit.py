@@ -19,12 +19,12 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.audit import AuditServicer
 from swarmpy.manager.api.tunnels.task_calls import audit_detail
 from swarmpy.manager.store.tables import AUDIT_RECORDS, NODES, SERVICES, TOKENS, USERS
-from swarmpy.model.access import Grant, Role, Token, User
-from swarmpy.model.audit import AuditRecord, AuditTarget
-from swarmpy.model.node import AbsenceCause, Node, NodeAbsence
-from swarmpy.model.rollout_status import RolloutAction, RolloutRequest
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.access.audit import AuditRecord, AuditTarget
+from swarmpy.model.access.users import Grant, Role, Token, User
+from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest
+from swarmpy.model.workload.service import Service, UpdateStatus
 from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 

@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.dashboard import SERVICE_LABEL, SERVICE_NAME
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.route_claims import claims_of_others, without_conflicting_routes
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.dashboard import SERVICE_LABEL, SERVICE_NAME
+from swarmpy.model.workload.route_claims import claims_of_others, without_conflicting_routes
 from tests.support.api import expect_error
 from tests.support.users import grant, in_stack
 

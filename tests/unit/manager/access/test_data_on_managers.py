@@ -11,13 +11,13 @@ from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.nodes import NodesApi
 from swarmpy.manager.store.tables import NODES, VOLUME_CLAIMS
-from swarmpy.model.access import Role
+from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.stack_access import WORKERS_ONLY
-from swarmpy.model.spec import Mount, Placement
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.spec.service_spec import Mount, Placement
 from swarmpy.model.states import Availability, MountType, NodeRole
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.unsaved_files import UnsavedFiles
-from swarmpy.model.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import expect_error
 from tests.support.clock import FakeClock

@@ -11,9 +11,9 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.authorization import Authorizer
 from swarmpy.manager.store import tables
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.config import Config
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.policy import PACKAGE, POLICIES, Nodes, Runs, Users
 from swarmpy.security.names import CertificateSubject, spiffe_uri

@@ -10,15 +10,15 @@ from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.access import Grant, Quota, Role
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.quota import parse_quota, quota_on
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.spec import Placement, Resources, Schedule, ServiceMode
-from swarmpy.model.sso import IssuerSpec
+from swarmpy.model.access.sso import IssuerSpec
+from swarmpy.model.access.users import Grant, Quota, Role
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.deploys.quota import parse_quota, quota_on
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import Placement, Resources, Schedule, ServiceMode
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, NodeRole, UpdateState
+from swarmpy.model.workload.service import UpdateStatus
 from tests.support.api import expect_error
 from tests.support.deployers import changed, service_spec
 from tests.support.oidc import AUDIENCE, URL

@@ -7,9 +7,9 @@ from swarmpy.docker_json.service import spec_document
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.manager.access.redaction import redact
 from swarmpy.manager.api import cluster_reads
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.spec_fields import FIELDS, PRIVATE, PUBLIC
+from swarmpy.model.spec.fields import FIELDS, PRIVATE, PUBLIC
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import to_proto
 
 SECRETS = {

@@ -19,16 +19,15 @@ from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, ALERTS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, TOKENS
-from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node, UnservedPort
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import RegistryAuth
-from swarmpy.model.spec import (
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.alerts.receivers import Alert, AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.node import Node, UnservedPort
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
     FileReference,
@@ -42,7 +41,8 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import ModeKind, MountType, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import RegistryAuth
+from swarmpy.model.workload.task import Task
 from tests.support.api import expect_error, web_spec
 from tests.support.store import put
 from tests.support.users import grant, in_stack

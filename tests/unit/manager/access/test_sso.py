@@ -23,7 +23,7 @@ from swarmpy.manager.access.sso.identity import identify
 from swarmpy.manager.access.sso.verification import import_keys
 from swarmpy.manager.api.sso_sessions import MAX_SESSIONS_PER_IDENTITY
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS
-from swarmpy.model.sso import IssuerKind, IssuerSpec, SsoRule
+from swarmpy.model.access.sso import IssuerKind, IssuerSpec, SsoRule
 from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.security.pkce import challenge_of

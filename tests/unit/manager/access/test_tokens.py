@@ -10,8 +10,8 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.interceptor import CONTACT_INTERVAL_S, MAX_CUT_OFF_S
 from swarmpy.manager.access.token_reaper import INTERVAL_S, KEEP_EXPIRED_S, TRUST_CLOCK_AFTER_S, TokenReaper
 from swarmpy.manager.store.tables import NODES, TOKENS
-from swarmpy.model.access import Grant, Role, Token, TokenKind
-from swarmpy.model.node import Node
+from swarmpy.model.access.users import Grant, Role, Token, TokenKind
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeState
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME, parse_user_token
 from tests.support.api import expect_error, web_spec

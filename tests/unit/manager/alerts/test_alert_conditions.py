@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.manager.alerts.policy import ALERT_AFTER_S
-from swarmpy.model.issues import Condition
+from swarmpy.model.alerts.issues import Condition
 
 ONLY_LISTED = {
     Condition.BACKUP_MISSING,

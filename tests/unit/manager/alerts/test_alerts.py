@@ -21,13 +21,13 @@ from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
 from swarmpy.manager.store.tables import ALERTS, CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.alerts import MAX_QUEUED_MESSAGES, MAX_RECEIVERS
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.receivers import MAX_QUEUED_MESSAGES, MAX_RECEIVERS
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import FakeProposer, put, running_store

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.manager.alerts.clocks import clock_issues, with_client_clock_issue
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
 from tests.support.store import put, running_store
 
 

@@ -20,11 +20,11 @@ from swarmpy.manager.alerts.smtp import REFUSED_RETRY_S, alternate_families, ehl
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
 from swarmpy.manager.store.tables import ALERTS, CLUSTERS
 from swarmpy.model import features
-from swarmpy.model.alerts import Alert, AlertReceiver, ReceiverKind
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.mail import MAX_RECIPIENTS, parse_mail_server
-from swarmpy.model.task import sanitize_text
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.alerts.mail import MAX_RECIPIENTS, parse_mail_server
+from swarmpy.model.alerts.receivers import Alert, AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.workload.task import sanitize_text
 from tests.support.ports import free_port
 from tests.support.store import FakeProposer, put, running_store
 from tests.unit.manager.alerts.test_alerts import DOWN, UP, Rig

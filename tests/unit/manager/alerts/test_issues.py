@@ -7,17 +7,17 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.endpoints import HostPort, TargetPort
-from swarmpy.model.firewall import FirewallReport
-from swarmpy.model.job import Run
-from swarmpy.model.node import AbsenceCause, ManagerStatus, Node, NodeAbsence, NodeDescription, NodeSpec
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.firewall import FirewallReport
+from swarmpy.model.cluster.node import AbsenceCause, ManagerStatus, Node, NodeAbsence, NodeDescription, NodeSpec
+from swarmpy.model.networking.endpoints import HostPort, TargetPort
+from swarmpy.model.reports.stats_report import DiskSample, ResourceSample, StatsReport
+from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
-from swarmpy.model.stats_report import DiskSample, ResourceSample, StatsReport
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from tests.support.releases import paused_by_hand, rolled_back, with_canary, with_request
 from tests.support.store import running_store

@@ -9,11 +9,11 @@ from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.alerts.policy import IssueTimers
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.mesh import MeshReport, MeshSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.ping import MAX_PEER_FAULTS, OverlayKind, PathMtu, PeerFault
-from swarmpy.model.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.networking.mesh import MeshReport, MeshSpec
+from swarmpy.model.networking.ping import MAX_PEER_FAULTS, OverlayKind, PathMtu, PeerFault
 from swarmpy.model.states import NodeState
 from tests.support.ping_nodes import node, with_mesh
 from tests.support.store import put, running_store

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.failures import MAX_FAILURE_TIMES, count_restarts, record_status
-from swarmpy.model.restart import plan_restart
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import ModeKind, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.failures import MAX_FAILURE_TIMES, count_restarts, record_status
+from swarmpy.model.workload.restart import plan_restart
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from tests.support.store import put
 from tests.unit.manager.alerts.test_alerts import rig

@@ -4,10 +4,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.routing import issues_for
-from swarmpy.model.alerts import AlertReceiver, ReceiverKind
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.node import NodeDescription
-from swarmpy.model.spec import ContainerSpec, TaskSpec
+from swarmpy.model.alerts.receivers import AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.cluster.node import NodeDescription
+from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 from swarmpy.model.states import NodeState, Runtime, TaskState
 from swarmpy.reasons import Reason
 from tests.unit.manager.alerts.test_issues import NODE, find, only_issue, service, starting, task

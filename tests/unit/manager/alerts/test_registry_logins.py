@@ -15,8 +15,8 @@ from swarmpy.manager.alerts.registry_logins import (
     has_vanished,
 )
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
-from swarmpy.model.service import RegistryAuth, Service, ServiceVersion
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion
 from tests.support.clock import FakeClock
 from tests.support.cluster import run_control_loops
 from tests.support.images import Entry, ImageBuilder

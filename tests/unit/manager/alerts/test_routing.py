@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, NODES, SERVICES, TASKS, TOKENS
-from swarmpy.model.access import Token, TokenKind
-from swarmpy.model.node import NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.access.users import Token, TokenKind
+from swarmpy.model.cluster.node import NodeSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.unit.manager.alerts.test_alerts import DOWN, UP, URL, rig
 

@@ -7,14 +7,14 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.endpoints import AppProtocol, ServicePort
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.networking.endpoints import AppProtocol, ServicePort
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.reports.stats_report import RouteCounts, RouteSample, StatsReport, Traffic
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.stats_report import RouteCounts, RouteSample, StatsReport, Traffic
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Endpoint, Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock
 from tests.support.store import put, running_store
 

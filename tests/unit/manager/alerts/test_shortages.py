@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarmpy.model.stats_report import DiskConsumer, DiskSample, ResourceSample, StatsReport
+from swarmpy.model.reports.stats_report import DiskConsumer, DiskSample, ResourceSample, StatsReport
 from tests.unit.manager.alerts.test_issues import NODE, find, service, task
 
 MIB = 1 << 20

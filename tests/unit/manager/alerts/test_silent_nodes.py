@@ -10,13 +10,13 @@ from msgspec.structs import replace
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.silent_nodes import MAX_NAMED_NODES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.absence import NETWORK_WAIT_S
-from swarmpy.model.issues import ClusterIssue, Condition, Severity
-from swarmpy.model.node import AbsenceCause, Node, NodeAbsence, NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
+from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence, NodeSpec
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import ModeKind, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.absence import NETWORK_WAIT_S
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.security.server_certificates import format_time
 from tests.support.api import web_spec
 from tests.support.store import put, running_store

@@ -2,8 +2,8 @@
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import NETWORKS, NODES
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.network import Network, NetworkSpec
 from swarmpy.model.states import NetworkDriver, NodeState
 from tests.support.store import put, running_store
 

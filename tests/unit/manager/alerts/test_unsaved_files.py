@@ -7,12 +7,12 @@ import pytest
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import NodeState
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.workload.service import Service
 from tests.support.api import api as control_api
 from tests.support.api import set_feature_level
 from tests.support.store import put

@@ -16,9 +16,9 @@ from swarmpy.manager.allocator.subnets import (
     pick_subnet,
     pick_vni,
 )
-from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.networking.subnets import parse_ranges
 from swarmpy.model.states import NetworkDriver
-from swarmpy.model.subnets import parse_ranges
 
 SINCE_EVER = float("-inf")
 

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 
 from swarmpy.manager.allocator.endpoints import FIRST_DYNAMIC_PORT, LAST_DYNAMIC_PORT, EndpointPools, allocate_endpoint
 from swarmpy.manager.allocator.pools import IntegerPool
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceSpec
 from swarmpy.model.states import EndpointMode
+from swarmpy.model.workload.service import Endpoint, Service
 
 
 def service(*ports: PortSpec, endpoint: Endpoint | None = None, mode: EndpointMode = EndpointMode.VIP) -> Service:

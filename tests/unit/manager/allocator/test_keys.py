@@ -5,9 +5,9 @@ from __future__ import annotations
 from swarmpy.manager.allocator.keys import CHECK_INTERVAL_S, NetworkKeyRotator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.network_keys import ROTATION_INTERVAL_S
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.networking.network_keys import ROTATION_INTERVAL_S
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import random_source, run_control_loops
 from tests.support.store import put, running_store

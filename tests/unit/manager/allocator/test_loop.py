@@ -9,10 +9,10 @@ from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

@@ -11,13 +11,13 @@ from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.subnets import FIRST_VNI
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.service_spec import EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import EndpointMode, NetworkDriver, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.allocator.pools import PortPool
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.workload.service import Endpoint, Service
 
 
 def service(*ports: PortSpec) -> Service:

@@ -13,11 +13,11 @@ from swarmpy.manager.allocator.addresses import COOLDOWN_S
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import STACK_LABEL, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

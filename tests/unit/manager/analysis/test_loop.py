@@ -10,17 +10,17 @@ from msgspec.structs import replace
 from swarmpy.manager.analysis.loop import RolloutAnalyzer
 from swarmpy.manager.dispatcher.endpoints import EndpointSet, changed_rollouts
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.endpoints import decoder
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutStage, RolloutStatus
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.networking.endpoints import decoder
+from swarmpy.model.reports.stats import StatsPoint, Usage
+from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.stats import StatsPoint, Usage
-from swarmpy.model.task import Task
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.workload.analysis import AnalysisVerdict
+from swarmpy.model.workload.rollout_status import RolloutStage, RolloutStatus
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
 

@@ -12,9 +12,9 @@ import pytest
 
 from scripts.bench.false_rollbacks import SimulatedRollout, seconds_until_failed
 from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.workload.analysis import AnalysisVerdict
 from swarmpy.units import parse_percentage
 from tests.support.scenario import check_scenario
 

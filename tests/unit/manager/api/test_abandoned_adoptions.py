@@ -13,10 +13,10 @@ from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor
 from swarmpy.manager.store.tables import ADOPTIONS, NODES, STACK_DEPLOYS
-from swarmpy.model.adoption import Adoption, NodeSurvey, OldContainer, ProjectSummary
-from swarmpy.model.deploys import DeployResult
+from swarmpy.model.deploys.adoption import Adoption, NodeSurvey, OldContainer, ProjectSummary
+from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.states import NodeState
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume_copy import VolumeCopy
 from tests.support.api import expect_error
 from tests.support.clock import settle
 from tests.support.store import put

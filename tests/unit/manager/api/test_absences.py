@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.node import AbsenceCause, Node, NodeAbsence, NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence, NodeSpec
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import ModeKind, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import fill
 from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.clock import FakeClock

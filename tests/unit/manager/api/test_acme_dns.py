@@ -16,11 +16,11 @@ from swarmpy.manager.api.routes import route_warnings
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.store.tables import CLUSTERS, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import FileReference
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import FileReference
+from swarmpy.model.workload.task import Task
 from tests.support.api import expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

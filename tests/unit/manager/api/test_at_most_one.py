@@ -11,13 +11,13 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.restrictions import describe_undo, keep_restrictions
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.service import Service
-from swarmpy.model.spec import OmittedSettings, PortSpec, Schedule, ServiceMode, ServiceSpec, UpdateConfig
+from swarmpy.model.deploys.restrictions import describe_undo, keep_restrictions
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import OmittedSettings, PortSpec, Schedule, ServiceMode, ServiceSpec, UpdateConfig
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, UpdateOrder
 from swarmpy.model.validate import validate_service
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import fill
 from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 

@@ -24,10 +24,10 @@ from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, NodeRole
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.dial import SERVER, manager_channel
 from swarmpy.rpc.server import AuthAndErrorInterceptor
 from swarmpy.rpc.status import to_error

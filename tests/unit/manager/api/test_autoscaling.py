@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from tests.support.api import web_spec
 from tests.support.store import put, running_store
 

@@ -4,9 +4,9 @@ import pytest
 
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Capability, Node, NodeDescription
-from swarmpy.model.spec import ContainerSpec, Resources, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription
+from swarmpy.model.spec.service_spec import ContainerSpec, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, Runtime
 from tests.support.store import put, running_store
 

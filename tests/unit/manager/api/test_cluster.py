@@ -7,7 +7,7 @@ import msgspec
 from swarmpy.errors import Code
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from tests.support.api import api, expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

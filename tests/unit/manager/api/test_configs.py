@@ -10,8 +10,8 @@ from swarmpy.manager.api.configs_secrets import CONFIG, ConfigOrSecretApi, witho
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import MAX_CONFIG_BYTES, Config, ConfigSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.config import MAX_CONFIG_BYTES, Config, ConfigSpec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source
 from tests.support.store import put, running_store

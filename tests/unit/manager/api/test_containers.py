@@ -17,14 +17,14 @@ from swarmpy.manager.api.nodes import NodesApi
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
+from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import NetworkDriver, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.api import expect_error
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops

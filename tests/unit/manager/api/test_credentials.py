@@ -6,9 +6,9 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
-from swarmpy.model.service import RegistryAuth, Service
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.task import Task
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import RegistryAuth, Service
+from swarmpy.model.workload.task import Task
 from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 

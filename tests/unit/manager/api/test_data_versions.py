@@ -12,11 +12,11 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider, read_plaintext
 from swarmpy.manager.orchestrator.payloads import unused_payloads
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.config import Config
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, FileReference, Schedule, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Schedule, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto
 from tests.support.api import ControlApiHarness, api, expect_error
 from tests.support.store import put

@@ -9,15 +9,15 @@ from swarmpy.manager.policy.probation import MAX_PROBATION_S, with_probation
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
-from swarmpy.model.node import Node
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, PortSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import EndpointSpec, Mount, OmittedSettings, PortSpec
 from swarmpy.model.states import Defaults, MountType, Runtime, TaskState, UpdateOrder
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import Baseline, VerdictState, VersionVerdict
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import Baseline, VerdictState, VersionVerdict
 from tests.support.api import api, cluster_update, web_spec
 from tests.support.store import put
 

@@ -12,14 +12,14 @@ from swarmpy.api.v1 import events_pb2 as pb
 from swarmpy.manager.api.event_history import MAX_EVENTS, MAX_EVENTS_PER_SOURCE, EventHistory
 from swarmpy.manager.api.ready_events import CONFIRM_AFTER_S
 from swarmpy.manager.store.tables import ALERTS, NODES, SERVICES, TASKS
-from swarmpy.model.alerts import Alert
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.job import Run
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.alerts.receivers import Alert
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import ModeKind, NodeState, RunState, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.store import put, running_store
 

@@ -6,9 +6,10 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.forwarding import check_storable
 from swarmpy.manager.store.tables import TABLES
-from swarmpy.model import features, required_levels
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.spec_fields import fields_by_path
+from swarmpy.model import features
+from swarmpy.model.deploys import required_levels
+from swarmpy.model.spec.fields import fields_by_path
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import api, expect_error, set_feature_level
 

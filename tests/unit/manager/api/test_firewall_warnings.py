@@ -5,10 +5,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.endpoints import PublishMode
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
 from tests.support.api import web_spec
 from tests.support.store import put, running_store
 

@@ -10,16 +10,16 @@ from swarmpy.errors import Code
 from swarmpy.manager.dispatcher.service_images import service_images
 from swarmpy.manager.orchestrator.payloads import unused_payloads
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import RegistryAuth, SourceRevision, UpdateStatus
-from swarmpy.model.spec import (
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import (
     FileReference,
     ServiceMode,
 )
 from swarmpy.model.states import ModeKind, UpdateState
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import RegistryAuth, SourceRevision, UpdateStatus
 from tests.support.api import expect_error
 from tests.support.history import cluster, spec
 from tests.support.store import put

@@ -9,9 +9,9 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.api.log_results import NodeResult, last_entries, merge
 from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
+from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
-from swarmpy.model.node import Node, NodeDescription
 from swarmpy.model.states import NodeState
 from tests.support.clock import FakeClock
 

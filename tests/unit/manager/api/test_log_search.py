@@ -16,7 +16,7 @@ from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.store import watch
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock
 from tests.support.dispatcher_harness import random_source, run_dispatcher
 from tests.support.store import put

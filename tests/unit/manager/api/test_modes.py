@@ -6,12 +6,12 @@ import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.job import ScheduleStatus
-from swarmpy.model.node import Node, NodeDescription, NodeSpec
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.spec import ContainerSpec, Placement, Schedule, ServiceMode, ServiceSpec
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Placement, Schedule, ServiceMode, ServiceSpec
 from swarmpy.model.states import Availability, ModeKind, NodeState, RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import ScheduleStatus
+from swarmpy.model.workload.service import UpdateStatus
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import fill
 from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.store import put

@@ -11,12 +11,12 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import NetworkAttachment, ServiceSpec, UpdateConfig
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, NetworkDriver, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.support.api import ControlApiHarness, api, expect_error, web_spec
 from tests.support.store import put

@@ -14,8 +14,8 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.support.api import api, cluster_update, expect_error, set_feature_level

@@ -12,11 +12,11 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.api import paging
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto, unpack
 from tests.support.api import api, expect_error
 from tests.support.store import put

@@ -10,12 +10,12 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NETWORKS, SERVICE_VERSIONS, TASKS
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import ContainerSpec, FileReference, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.api import ControlApiHarness, api, expect_error
 from tests.support.store import put
 

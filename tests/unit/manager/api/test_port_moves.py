@@ -12,15 +12,15 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.policy.port_moves import aliases_by_version, port_aliases
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.endpoints import HostPort, TargetPort, Transport, decoder
-from swarmpy.model.history import MAX_VERSIONS
-from swarmpy.model.node import Node
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.history import MAX_VERSIONS
+from swarmpy.model.networking.endpoints import HostPort, TargetPort, Transport, decoder
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.reports.task_counts import count_tasks
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.task_counts import count_tasks
-from swarmpy.model.template import target_ports
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.template import target_ports
 from tests.support.api import api, web_spec
 from tests.support.releases import with_canary
 from tests.support.store import put

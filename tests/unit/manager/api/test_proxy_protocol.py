@@ -7,10 +7,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
-from swarmpy.model.spec import EndpointSpec, PortSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
 from tests.support.api import api, cluster_update, control_servicer, expect_error
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

@@ -12,8 +12,8 @@ from swarmpy.manager.raft.types import ConfState, PeerStatus, RaftRole, RaftStat
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
 from tests.support.store import put, running_store
 
 

@@ -8,8 +8,8 @@ from swarmpy.errors import Code
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.service import Move, Service, UpdateStatus
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import Move, Service, UpdateStatus
 from tests.support.api import api, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

@@ -15,7 +15,7 @@ from swarmpy.manager.api.authorization import Authorizer, caller_name, is_relaye
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
 from swarmpy.manager.api.relay import NodeRelayInterceptor
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import ManagerStatus, Node
+from swarmpy.model.cluster.node import ManagerStatus, Node
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.policy import PACKAGE

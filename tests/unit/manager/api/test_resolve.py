@@ -7,9 +7,9 @@ import msgspec
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.task import Task
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 

@@ -5,10 +5,9 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.rollout_checks import check_canary_endpoints, update_warnings
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Mount,
@@ -19,6 +18,7 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import MountType
+from swarmpy.model.workload.service import Service
 
 CANARY = RolloutPolicy(canary_tasks=1)
 HOOK = RolloutPolicy(before_update=UpdateHook(command=("migrate",)))

@@ -8,13 +8,13 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.detailed_events import service_events
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_progress import requested_action
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage, RolloutStatus
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.reports.detailed_events import service_events
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.rollout_progress import requested_action
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage, RolloutStatus
+from swarmpy.model.workload.service import Service, UpdateStatus
 from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 

@@ -7,9 +7,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.api.configs_secrets import SECRET, ConfigOrSecretApi
 from swarmpy.manager.api.routes import check_new_secret_data, route_warnings
-from swarmpy.model.endpoints import AppProtocol, ServicePort, Transport
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import PortSpec
+from swarmpy.model.networking.endpoints import AppProtocol, ServicePort, Transport
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.parsing.routes import merge_routes, parse_route
 from tests.support.api import api, expect_error, web_spec
 from tests.support.clock import FakeClock

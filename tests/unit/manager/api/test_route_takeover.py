@@ -6,8 +6,8 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.rpc.convert import to_proto
 from tests.support.api import api, expect_error, web_spec
 

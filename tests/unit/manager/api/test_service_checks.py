@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import Code
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.spec import PortSpec
-from swarmpy.model.template import target_ports
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import PortSpec
+from swarmpy.model.workload.template import target_ports
 from tests.support.api import api, expect_error, web_spec
 
 HOST = PublishMode.HOST

@@ -12,11 +12,11 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.endpoints import ServicePort
-from swarmpy.model.service import Endpoint, Service, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, Placement, PortSpec, ServiceSpec, TaskSpec
+from swarmpy.model.networking.endpoints import ServicePort
+from swarmpy.model.spec.service_spec import ContainerSpec, Placement, PortSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Endpoint, Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.api import api, expect_error, web_spec
 from tests.support.store import put
 

@@ -11,9 +11,9 @@ from swarmpy.manager.api.snapshots import CHUNK_BYTES, save_snapshot
 from swarmpy.manager.recovery.source import read_file
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, CONFIGS, NODES
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.config import Config, ConfigSpec
 from tests.support.store import put, running_store
 
 NOW_S = 1_700_000_000.0

@@ -8,8 +8,8 @@ from swarmpy.manager.api.token_uses import FLUSH_INTERVAL_S, RESOLUTION_S, Token
 from swarmpy.manager.api.users import token_to_proto
 from swarmpy.manager.store.tables import CLUSTERS, TOKEN_USES, TOKENS
 from swarmpy.model import features
-from swarmpy.model.access import Token
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.access.users import Token
+from swarmpy.model.cluster.cluster import Cluster
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

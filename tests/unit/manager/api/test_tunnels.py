@@ -15,7 +15,7 @@ from swarmpy.api.v1 import dispatcher_pb2, tunnels_pb2, tunnels_pb2_grpc
 from swarmpy.errors import Code, not_found
 from swarmpy.manager.api.tunnels.opener import NODE_CHECK_INTERVAL_S
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import NodeState
 from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import WINDOW_BYTES, manager_channel

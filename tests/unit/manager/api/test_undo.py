@@ -6,10 +6,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.access.roles import check_roles
-from swarmpy.model.access import Role
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.service import RegistryAuth, UpdateStatus
+from swarmpy.model.access.users import Role
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import RegistryAuth, UpdateStatus
 from tests.support import deployers
 from tests.support.api import expect_error
 from tests.support.history import cluster, spec

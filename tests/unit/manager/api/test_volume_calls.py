@@ -8,7 +8,7 @@ from swarmpy.api.v1.volumes_pb2 import StackVolumeRequest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 
 
 @pytest.mark.parametrize("method", STACK_VOLUME_CALLS)

@@ -6,9 +6,9 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.api import api, control_servicer, expect_error, web_spec
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

@@ -27,13 +27,13 @@ from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.stats.samples import NodeStatsSample
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.node import Capability, Node, NodeDescription
-from swarmpy.model.object_events import object_event
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription
+from swarmpy.model.reports.object_events import object_event
+from swarmpy.model.reports.stats_report import ResourceSample, StatsReport, Traffic
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeState, TaskState, UpdateState
-from swarmpy.model.stats_report import ResourceSample, StatsReport, Traffic
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, IdleAwareLoop, settle
 from tests.support.scenario import check_scenario
 from tests.support.store import FakeProposer

@@ -4,10 +4,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.backups.loader import loader_task
 from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from tests.support.store import put, running_store
 

@@ -3,7 +3,7 @@
 from msgspec.structs import replace
 
 from swarmpy.manager.backups.plan import next_trial_part
-from swarmpy.model.backup import TRIAL_PARTS, BackupStatus, WorkStatus
+from swarmpy.model.storage.backup import TRIAL_PARTS, BackupStatus, WorkStatus
 
 VERIFIED = BackupStatus(id="db", trial=WorkStatus(ended_at=1.0))
 

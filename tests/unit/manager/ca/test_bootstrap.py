@@ -28,9 +28,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshPhase, MeshSpec, MeshStatus
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import NodeDescription
+from swarmpy.model.networking.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.bootstrap import MAX_FRAME_BYTES, read_frame
 from swarmpy.security.identity import Identity

@@ -17,10 +17,10 @@ from swarmpy.manager.api.cluster_keys import ClusterKeysApi
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
-from swarmpy.model.access import Token
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Node, NodeDescription, NodeSecurity
-from swarmpy.model.rotation import issuing_digest
+from swarmpy.model.access.users import Token
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSecurity
+from swarmpy.model.cluster.rotation import issuing_digest
 from swarmpy.model.states import NodeState
 from swarmpy.security.tokens import parse_token, root_digest
 from swarmpy.security.unlock_key import unlock_key_id

@@ -24,8 +24,8 @@ from swarmpy.manager.certificates.schedule import DAY_S
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.store.tables import DNS_ZONES
-from swarmpy.model.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.route_status import EdgeNodeStatus
+from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import parse_bundle
 from tests.support.certificates import set_routes, set_secret, set_settings
 from tests.support.clock import FakeClock, settle

@@ -13,7 +13,7 @@ import pytest
 
 from swarmpy.manager.certificates.dns_lookups import Zone, has_value
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.model.route import AcmeDnsSpec
+from swarmpy.model.networking.route import AcmeDnsSpec
 
 SPEC, NAME = AcmeDnsSpec("fake", "example.test", "dns"), "_acme-challenge.example.test"
 PARENT, PUBLIC, PRIVATE = "192.0.2.1", "192.0.2.2", "10.0.0.2"

@@ -19,10 +19,10 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import pack
 from tests.support.certificates import set_routes, set_settings
 from tests.support.clock import FakeClock, settle

@@ -18,10 +18,10 @@ from swarmpy.manager.certificates.rows import unseal_key, update_row
 from swarmpy.manager.certificates.schedule import DAY_S, HOUR_S, MAX_UNUSED, obsolete_rows, retry_delay_s
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS, NODES
-from swarmpy.model.certificate import Certificate
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.route_status import EdgeNodeStatus
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.certificate import Certificate
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.model.states import NodeState
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import new_key_pem

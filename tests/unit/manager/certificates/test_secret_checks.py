@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.routes import check_new_secret_data, check_routes
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import load_root_key, new_key_pem
 from tests.support.certificates import certificate_for_key, set_routes, set_secret, set_settings

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.schedule import DAY_S
 from swarmpy.manager.store.tables import ISSUER_KEYS
-from swarmpy.model.certificate import INTERNAL_ROOT
-from swarmpy.model.route import TlsMode
+from swarmpy.model.networking.certificate import INTERNAL_ROOT
+from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.x509 import valid_from
 from tests.support.certificates import certificate_for_key
 from tests.unit.manager.certificates.test_loop import HOST, ROUTE, rig  # noqa: F401  # a fixture

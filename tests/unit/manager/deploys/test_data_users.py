@@ -3,10 +3,10 @@
 import pytest
 
 from swarmpy.manager.deploys.data_users import DataUsers
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.restore_point import SavedService
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.restore_point import SavedService
+from swarmpy.model.workload.service import Service
 from tests.support.store import running_store
 
 

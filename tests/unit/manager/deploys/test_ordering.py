@@ -5,13 +5,13 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES, STACK_DEPLOYS
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.deploys import MAX_DEPLOYS, DeployResult
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import SourceRevision
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.stack_deploy import MAX_DEPLOYS, DeployResult
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.workload.service import SourceRevision
 from tests.support.api import expect_error
 from tests.support.deployers import in_stack, service_spec
 from tests.support.store import put

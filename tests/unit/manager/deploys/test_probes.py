@@ -6,8 +6,8 @@ import pytest
 
 from swarmpy.manager.deploys.probes import find_statuses, send_to_task
 from swarmpy.manager.deploys.steps import Probe
-from swarmpy.model.endpoints import SmokeTest
-from swarmpy.model.smoke_test import NO_RESPONSE
+from swarmpy.model.networking.endpoints import SmokeTest
+from swarmpy.model.workload.smoke_test import NO_RESPONSE
 from tests.support.ports import free_port
 
 

@@ -11,9 +11,9 @@ import pytest
 from swarmpy.manager.dispatcher.assignments import MAX_TEMPLATE_CACHE_BYTES, TaskTemplateCache
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TOKENS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import STACK_LABEL, TaskSpec
+from swarmpy.model.access.users import Grant, Role, Token
+from swarmpy.model.spec.service_spec import STACK_LABEL, TaskSpec
+from swarmpy.model.workload.service import ServiceVersion
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.steps import count_steps

@@ -15,9 +15,9 @@ from swarmpy.manager.alerts.clones import clone_issues
 from swarmpy.manager.dispatcher.clones import HANDOVER_S, MAX_PROBE_WAIT_S, LeaderMachine
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
-from swarmpy.model.clones import MAX_CLONES, keep_machine, machine_ref, with_clone
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import CloneState, ManagerStatus, Node, NodeClone
+from swarmpy.model.cluster.clones import MAX_CLONES, keep_machine, machine_ref, with_clone
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import CloneState, ManagerStatus, Node, NodeClone
 from swarmpy.reasons import Reason
 from tests.support.dispatcher_harness import DispatcherHarness, ScriptedWorker, run_dispatcher
 from tests.support.store import put

@@ -12,12 +12,12 @@ from swarmpy.manager.dispatcher.assignments import port_history
 from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS
-from swarmpy.model.endpoints import HostPort, PortHistory, ServicePort, TargetPort, decoder
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, ServicePort, TargetPort, decoder
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.store import put, running_store

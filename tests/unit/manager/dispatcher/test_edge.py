@@ -11,12 +11,12 @@ from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
 from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
-from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.features import LAST_RELEASE
-from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription, NodeSpec
-from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
+from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
 from swarmpy.model.states import NetworkDriver
+from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from tests.support.certificates import set_routes, set_secret, set_settings
 from tests.support.dispatcher_harness import run_dispatcher

@@ -11,8 +11,8 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet, moved_nodes, servi
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.endpoints import (
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.endpoints import (
     Backend,
     HostPort,
     Neighbour,
@@ -21,12 +21,12 @@ from swarmpy.model.endpoints import (
     TaskHostPorts,
     decoder,
 )
-from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.service import Endpoint, Service, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkRow, NetworkSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, EndpointSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import EndpointMode, NodeState, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Endpoint, Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.store import put, running_store
 
 

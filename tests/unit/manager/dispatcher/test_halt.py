@@ -19,8 +19,8 @@ from swarmpy.manager.policy.halt import accept_older_state, is_halted, newer_mar
 from swarmpy.manager.recovery.history import POLL_INTERVAL_S, HistoryMonitor
 from swarmpy.manager.store.tables import CLUSTERS, NEWER_STATES, SERVICES, STATE_HISTORY
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.state_history import HISTORY_ID, MAX_EPOCHS, Epoch, StateHistory, StateMark
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.state_history import HISTORY_ID, MAX_EPOCHS, Epoch, StateHistory, StateMark
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from tests.support.clock import settle

@@ -9,16 +9,16 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.policy.health import health_policy, is_being_judged
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import decoder
-from swarmpy.model.health_policy import HealthPolicy
-from swarmpy.model.network import NetworkAddress
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, Mount, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import decoder
+from swarmpy.model.networking.network import NetworkAddress
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import HealthAction, ModeKind, MountType, NodeState, Runtime, TaskState, UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.workload.health_policy import HealthPolicy
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.store import put, running_store

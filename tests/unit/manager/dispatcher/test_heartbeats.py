@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.manager.dispatcher.heartbeats import TIMEOUT_FACTOR_RESET_S, HeartbeatTracker
-from swarmpy.model.node import AbsenceCause
+from swarmpy.model.cluster.node import AbsenceCause
 
 SILENT, NETWORK = AbsenceCause.SILENT, AbsenceCause.NETWORK
 MANAGERS = "MNO"

@@ -7,9 +7,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.hostnames import record_hostname
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model import constraints, features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model import features
+from swarmpy.model.cluster import constraints
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node, NodeDescription
 from tests.support.store import put, running_store
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from swarmpy.manager.dispatcher import servicer
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.dial import WINDOW_BYTES
 from tests.support.clock import settle
 from tests.support.cluster import run_control_loops

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
 from swarmpy.manager.store.tables import SERVICES, TASKS
-from swarmpy.model.service import Service
-from swarmpy.model.spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, TaskState
-from swarmpy.model.task import LocalRestarts, Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import LocalRestarts, Task
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.store import put, running_store

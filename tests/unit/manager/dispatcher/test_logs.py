@@ -16,7 +16,7 @@ from swarmpy.manager.api.logs import read_logs
 from swarmpy.manager.dispatcher import logs
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import ScriptedWorker, run_dispatcher
 

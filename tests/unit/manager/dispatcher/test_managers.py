@@ -9,9 +9,9 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node
 from swarmpy.model.features import LAST_LEVEL, LEVEL
-from swarmpy.model.node import ManagerStatus, Node
 from swarmpy.model.states import NodeRole
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import DispatcherHarness, run_dispatcher

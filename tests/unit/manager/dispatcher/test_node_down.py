@@ -7,7 +7,7 @@ from pathlib import Path
 from scripts.cluster import until
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
-from swarmpy.model.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.states import NodeState, TaskState
 from tests.support.dispatcher_harness import ScriptedWorker, report, run_dispatcher
 from tests.support.store import put

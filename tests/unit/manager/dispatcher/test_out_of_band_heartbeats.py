@@ -12,7 +12,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeState
 from tests.support.cluster import run_control_loops
 from tests.support.dispatcher_harness import ScriptedWorker, run_dispatcher

@@ -12,12 +12,12 @@ from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.returns import RETURN_WAIT_S
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.endpoints import HostPort, decoder
-from swarmpy.model.node import AbsenceCause, Capability, Node, NodeAbsence, NodeDescription
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.cluster.node import AbsenceCause, Capability, Node, NodeAbsence, NodeDescription
+from swarmpy.model.networking.endpoints import HostPort, decoder
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import ModeKind, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.dispatcher_harness import fill_store, run_dispatcher

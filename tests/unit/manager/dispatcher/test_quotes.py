@@ -11,13 +11,13 @@ from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusRepor
 from swarmpy.manager.store.tables import CLUSTERS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.payloads import Payload
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import ContainerSpec, FileReference, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.payloads import Payload
+from swarmpy.model.spec.secret import Secret, SecretSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import LocalRestarts, Task, TaskStatus
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops

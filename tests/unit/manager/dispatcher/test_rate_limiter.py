@@ -25,7 +25,7 @@ from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import AppliedStateView
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 

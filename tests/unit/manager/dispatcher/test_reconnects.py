@@ -10,7 +10,7 @@ from swarmpy.manager.dispatcher.reconnects import IDLE_TIMEOUT_S, MAX_UNTHROTTLE
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import Capability
+from swarmpy.model.cluster.node import Capability
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, node, random_source, run_control_loops, service_spec
 from tests.support.dispatcher_harness import run_dispatcher

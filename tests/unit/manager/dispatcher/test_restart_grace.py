@@ -9,8 +9,8 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
 from swarmpy.manager.dispatcher.heartbeats import RESTART_GRACE_S, HeartbeatTracker
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import AbsenceCause
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import AbsenceCause
 from swarmpy.model.states import NodeState
 from tests.support.cluster import run_control_loops
 from tests.support.dispatcher_harness import run_dispatcher

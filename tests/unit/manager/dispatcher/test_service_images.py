@@ -10,9 +10,9 @@ from swarmpy.api.v1.service_images_pb2 import ExpiredImages, ImagesInUseRequest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.dispatcher.service_images import ServiceImagesServicer
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, SWARM_IMAGES
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.swarm_image import SwarmImage
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.swarm_image import SwarmImage
+from swarmpy.model.workload.service import Service, ServiceVersion
 from tests.support.store import FakeProposer, running_store
 
 DIGEST = "sha256:" + "a" * 64

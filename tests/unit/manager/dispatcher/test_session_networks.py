@@ -9,14 +9,14 @@ import msgspec
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.network import Network, NetworkAddress, NetworkRow, NetworkSpec
-from swarmpy.model.network_keys import KeyRing, NetworkKey
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkRow, NetworkSpec
+from swarmpy.model.networking.network_keys import KeyRing, NetworkKey
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.network_rows import to_network_row
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import from_proto
 from swarmpy.worker.assignments import AssignmentReferences, TaskNetworkAttachment, diff, resolve
 from swarmpy.worker.session.messages import batch_from_proto, ring_from_proto

@@ -10,8 +10,8 @@ from scripts.cluster import until
 from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster, NextRoot, RootCA
-from swarmpy.model.node import ManagerStatus, NodeSecurity
+from swarmpy.model.cluster.cluster import Cluster, NextRoot, RootCA
+from swarmpy.model.cluster.node import ManagerStatus, NodeSecurity
 from tests.support.dispatcher_harness import DispatcherHarness, run_dispatcher
 
 OLD = RootCA(digest="old")

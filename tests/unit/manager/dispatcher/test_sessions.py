@@ -19,12 +19,12 @@ from swarmpy.errors import Code
 from swarmpy.manager.dispatcher.servicer import MAX_FAULT_USES, MAX_PROGRAM_FAULTS
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.endpoints import decoder
-from swarmpy.model.host_programs import ProgramFault
-from swarmpy.model.node import Node, NodeSpec, UnservedPort
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.cluster.host_programs import ProgramFault
+from swarmpy.model.cluster.node import Node, NodeSpec, UnservedPort
+from swarmpy.model.networking.endpoints import decoder
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import MAX_STATUS_TEXT_LENGTH, Task
+from swarmpy.model.workload.service import RegistryAuth
+from swarmpy.model.workload.task import MAX_STATUS_TEXT_LENGTH, Task
 from swarmpy.reasons import Reason
 from tests.support.clock import settle
 from tests.support.cluster import run_control_loops

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.manager.dispatcher import statuses
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 

@@ -17,14 +17,10 @@ from swarmpy.manager.policy.history import earlier_versions
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.model import features
-from swarmpy.model.absence import JOB_WAIT_S
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.hook import HookState
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Mount,
@@ -35,6 +31,10 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import MountType, NodeState, Runtime, TaskState
+from swarmpy.model.workload.absence import JOB_WAIT_S
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Service
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops
 from tests.support.store import put, running_store

@@ -26,13 +26,13 @@ from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.images.loop import POLL_INTERVAL_S, RETRY_DELAY_S, ImageReplicator
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SWARM_IMAGES, TASKS
 from swarmpy.model import features
-from swarmpy.model.access import Grant, Quota, Role
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Platform
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.access.users import Grant, Quota, Role
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Platform
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.states import Availability, NodeRole, NodeState, Runtime, TaskState
-from swarmpy.model.swarm_image import SwarmImage
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.policy import PACKAGE
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, run_control_loops

@@ -19,16 +19,16 @@ from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES
 from swarmpy.model import features
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.rollout_status import RolloutStage
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, EndpointSpec, PortSpec, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ContainerSpec, EndpointSpec, PortSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole, UpdateState
+from swarmpy.model.workload.analysis import AnalysisVerdict
+from swarmpy.model.workload.rollout_status import RolloutStage
+from swarmpy.model.workload.service import Service
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, random_source, run_control_loops
 from tests.support.store import put, running_store

@@ -9,7 +9,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.leadership.consensus import LeaderTracker
 from swarmpy.manager.raft.types import ConfState, LeadershipStatus
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.node import ManagerStatus, Node
+from swarmpy.model.cluster.node import ManagerStatus, Node
 from tests.support.raft_group import FakeGroup
 from tests.support.store import put, running_store
 

@@ -9,7 +9,7 @@ import pytest
 from swarmpy.errors import SwarmError
 from swarmpy.manager.leadership.full_log import FullLogMonitor
 from swarmpy.manager.raft.types import LogPosition
-from swarmpy.model.stats_report import DiskSample, StatsReport
+from swarmpy.model.reports.stats_report import DiskSample, StatsReport
 from tests.support.manager_links import managers
 
 

@@ -11,10 +11,10 @@ from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.raft.types import LeadershipStatus
 from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.store.view import cluster_level
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
 from swarmpy.model.features import LAST_LEVEL
-from swarmpy.model.node import ManagerStatus, Node
-from swarmpy.model.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeState, UpgradeStep
 from tests.support.clock import settle
 from tests.support.raft_group import FakeGroup
 from tests.support.store import put, running_store

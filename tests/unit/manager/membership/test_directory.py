@@ -12,8 +12,8 @@ from swarmpy.manager.membership.directory import RaftPeerAddressSync
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import ManagerStatus, Node
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node
 from tests.support.clock import settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

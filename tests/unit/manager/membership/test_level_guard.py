@@ -9,7 +9,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.level_guard import FeatureLevelGuard
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
+from swarmpy.model.cluster.cluster import Cluster
 from tests.support.clock import settle
 from tests.support.store import put, running_store
 

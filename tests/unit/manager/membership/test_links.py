@@ -9,9 +9,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.absence import MAX_MISSED_HEARTBEATS
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.model.workload.absence import MAX_MISSED_HEARTBEATS
 from tests.support.manager_links import READ_S, managers
 
 

@@ -23,8 +23,8 @@ from swarmpy.manager.raft.types import MemberChangeKind
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
 from tests.support.clock import FakeClock
 from tests.support.raft_group import FakeGroup

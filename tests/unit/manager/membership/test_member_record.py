@@ -23,7 +23,7 @@ from swarmpy.manager.membership.member_record import (
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.disk import OsDisk
-from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.security.identity import Identity
 from tests.support.membership_server import MembershipServer, first_manager_identity, membership_server
 

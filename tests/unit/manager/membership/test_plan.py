@@ -22,8 +22,8 @@ from swarmpy.manager.membership.plan import (
     sync_manager_statuses,
 )
 from swarmpy.manager.raft.types import ConfState, PeerStatus, RaftRole, RaftStatus, ReplicationMode, SnapshotMark
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import ManagerStatus, Node, NodeSpec
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.reasons import Reason
 

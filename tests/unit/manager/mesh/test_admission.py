@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.dispatcher.mesh import checked_report, mesh_config, mesh_peer, source_address, with_mesh_session
 from swarmpy.manager.mesh.admission import plan_admissions
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.mesh import MeshPhase, MeshReport, MeshSpec, MeshStatus
-from swarmpy.model.node import Capability, ManagerStatus, Node, NodeDescription, NodeMesh
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.node import Capability, ManagerStatus, Node, NodeDescription, NodeMesh
+from swarmpy.model.networking.mesh import MeshPhase, MeshReport, MeshSpec, MeshStatus
 from swarmpy.model.validate import validate_cluster_spec
 from tests.sim.production.mesh import key_of
 

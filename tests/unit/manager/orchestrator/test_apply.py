@@ -14,14 +14,14 @@ from swarmpy.manager.orchestrator.history import unused_versions
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.endpoints import ServicePort
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.service import UpdateStatus
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import EndpointSpec, NetworkAttachment, PortSpec
+from swarmpy.model.networking.endpoints import ServicePort
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.service_spec import EndpointSpec, NetworkAttachment, PortSpec
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.template import target_ports
+from swarmpy.model.workload.service import UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.template import target_ports
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, random_source, run_control_loops, service_spec
 from tests.support.store import put, running_store

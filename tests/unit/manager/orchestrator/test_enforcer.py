@@ -11,8 +11,8 @@ from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import Capability, Node, NodeDescription
-from swarmpy.model.spec import Placement, Resources, ServiceMode, TaskSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription
+from swarmpy.model.spec.service_spec import Placement, Resources, ServiceMode, TaskSpec
 from swarmpy.model.states import ModeKind, NodeState, TaskState
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec

@@ -6,11 +6,11 @@ import msgspec
 import pytest
 
 from swarmpy.manager.orchestrator.history import can_be_removed, expired_tasks, unused_versions
-from swarmpy.model.job import Run
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeState, RunState, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.cluster import node, service_spec
 
 NODES: dict[str, Node] = {"up": node("up"), "down": node("down", state=NodeState.DOWN)}

@@ -7,9 +7,9 @@ import pytest
 
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.store.store import Store
-from swarmpy.model.absence import JOB_WAIT_S
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState, RunState
+from swarmpy.model.workload.absence import JOB_WAIT_S
 from tests.support.clock import FakeClock, run_iterations
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store

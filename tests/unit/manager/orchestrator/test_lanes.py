@@ -5,7 +5,7 @@ import pytest
 from swarmpy.manager.orchestrator.actions import StopTask
 from swarmpy.manager.orchestrator.lanes import SlotLanes, mark_former_exits
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 
 
 def task(name, state, desired=TaskState.RUNNING):

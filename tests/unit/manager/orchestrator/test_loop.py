@@ -14,8 +14,15 @@ from swarmpy.manager.orchestrator.proof import DEFAULT_UPTIME_S
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.spec import ContainerSpec, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import (
     Availability,
     FailureAction,

@@ -11,7 +11,7 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.api.data_overrides import override_member_wait
 from swarmpy.manager.operations.members import STATUS_REPORT_S
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.spec import UpdateConfig
+from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import Availability, FailureAction, NodeState, TaskState, UpdateState
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put

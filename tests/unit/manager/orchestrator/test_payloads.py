@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SERVICES
-from swarmpy.model.config import Config
-from swarmpy.model.payloads import Payload
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, FileReference, ServiceSpec, TaskSpec
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.payloads import Payload
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import Service
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

@@ -9,8 +9,8 @@ from swarmpy.manager.orchestrator.reaper import TaskReaper
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.spec import RestartPolicy, TaskSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.spec.service_spec import RestartPolicy, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
 from tests.support.clock import FakeClock
 from tests.support.cluster import FakeCluster, random_source, run_control_loops, service_spec

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model import features
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.reasons import Reason
 from tests.support.cluster import service_spec

@@ -10,8 +10,8 @@ from swarmpy.manager.api.update_effects import resume_update
 from swarmpy.manager.orchestrator.history import expired_tasks
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, UpdateState
 from tests.support.cluster import TaskBehavior, node, service_spec
 from tests.support.planning import PlannerHarness

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.manager.orchestrator.phase import STEADY, SlotUpdatePhase, SlotUpdateStatus
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
-from swarmpy.model.slot_id import SlotId
+from swarmpy.model.workload.slot_id import SlotId
 
 NOW = 1000.0
 

@@ -47,18 +47,19 @@ from swarmpy.manager.orchestrator.actions import Action, StartPreparedTask, Star
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.manager.policy.rebalance import start_rebalance
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.analysis import AnalysisVerdict
-from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
-from swarmpy.model.failures import record_status
-from swarmpy.model.hook import HookState
-from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse
-from swarmpy.model.local_restart import LocalRestartPolicy, plan_local_restart
-from swarmpy.model.node import AbsenceCause, NodeAbsence
-from swarmpy.model.rollout import UpdateHook
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.service import Move
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import EndpointSpec, Mount, OmittedSettings, Placement, PortSpec, RestartPolicy, ServiceSpec
+from swarmpy.model.cluster.host_programs import DISK, ProgramFault, ProgramUse
+from swarmpy.model.cluster.node import AbsenceCause, NodeAbsence
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.spec.rollout import UpdateHook
+from swarmpy.model.spec.service_spec import (
+    EndpointSpec,
+    Mount,
+    OmittedSettings,
+    Placement,
+    PortSpec,
+    RestartPolicy,
+    ServiceSpec,
+)
 from swarmpy.model.states import (
     Availability,
     FailureAction,
@@ -71,7 +72,14 @@ from swarmpy.model.states import (
     UpdateOrder,
     enum_name,
 )
-from swarmpy.model.task import Task, TaskStatus
+from swarmpy.model.workload.analysis import AnalysisVerdict
+from swarmpy.model.workload.failures import record_status
+from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.local_restart import LocalRestartPolicy, plan_local_restart
+from swarmpy.model.workload.rollout_status import RolloutAction
+from swarmpy.model.workload.service import Move
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task, TaskStatus
 from tests.support.cluster import TaskBehavior, node, service_spec
 from tests.support.planning import PlannerHarness
 from tests.support.scenario import check_scenario

@@ -12,11 +12,11 @@ from swarmpy.manager.orchestrator.due_runs import start_due_run
 from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.job import Run, ScheduleStatus
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Schedule, ServiceMode, ServiceSpec
+from swarmpy.model.spec.service_spec import Schedule, ServiceMode, ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind, RunState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.job import Run, ScheduleStatus
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

@@ -8,11 +8,11 @@ import pytest
 
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
-from swarmpy.model.endpoints import ServicePort, Transport
-from swarmpy.model.service import Service, ServiceVersion, version_id
-from swarmpy.model.spec import ContainerSpec, Healthcheck, TaskSpec
+from swarmpy.model.networking.endpoints import ServicePort, Transport
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from tests.support.cluster import service_spec
 from tests.support.planning import FakeTransaction
 

@@ -13,14 +13,14 @@ from swarmpy.manager.policy.health import is_being_judged
 from swarmpy.manager.policy.history import current_entry, earlier_versions
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.endpoints import HostPort, TargetPort
-from swarmpy.model.history import VersionOutcome
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.service import version_id
-from swarmpy.model.spec import STACK_LABEL, EndpointSpec, OmittedSettings, PortSpec, UpdateConfig
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.networking.endpoints import HostPort, TargetPort
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, OmittedSettings, PortSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
-from swarmpy.model.verdict import VerdictState
+from swarmpy.model.workload.service import version_id
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec

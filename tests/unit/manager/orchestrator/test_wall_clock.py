@@ -8,8 +8,8 @@ import pytest
 from swarmpy.clock import WALL_POLL_INTERVAL_S
 from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S
 from swarmpy.manager.orchestrator.loop import Orchestrator
-from swarmpy.model.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.spec import RestartPolicy, UpdateConfig
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
+from swarmpy.model.spec.service_spec import RestartPolicy, UpdateConfig
 from swarmpy.model.states import Availability, UpdateOrder, UpdateState
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec

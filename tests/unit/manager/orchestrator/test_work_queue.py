@@ -8,11 +8,11 @@ import pytest
 from swarmpy.manager.orchestrator.work_queue import WHOLE_SERVICE, ReconcileTimers, WorkQueue, affects_tasks
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.service import Endpoint, Service, UpdateStatus
-from swarmpy.model.slot_id import SlotId
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import Availability, ModeKind, NodeState, TaskState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Endpoint, Service, UpdateStatus
+from swarmpy.model.workload.slot_id import SlotId
+from swarmpy.model.workload.task import Task
 from tests.support.cluster import node, service_spec
 
 RUNNING = Task(id="t1", service_id="web", spec_version=1, slot=3, state=TaskState.RUNNING, node_id="a")

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.ping.pinger import NODES_AT_ONCE, NodePinger
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.ping import MAX_PING_NODES, PathMeasurement, PathMtu
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.networking.ping import MAX_PING_NODES, PathMeasurement, PathMtu
 from swarmpy.model.states import NodeState
 from tests.support.clock import settle
 from tests.support.ping_nodes import node, with_mesh

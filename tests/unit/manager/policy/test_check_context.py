@@ -4,12 +4,12 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.check_context import check_context
-from swarmpy.model.route import RouteSpec, TlsMode
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ContainerSpec, Healthcheck, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import UpdateState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import Baseline
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import Baseline
 
 OLD, NEW = Task("old", "s", 1, 1), Task("new", "s", 2, 1)
 

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from swarmpy.cli.main import cli
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.backup import BackupStatus, BackupWork
-from swarmpy.model.backup_target import BackupTarget
-from swarmpy.model.issues import Remedy
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.rollout_status import RolloutAction
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.alerts.issues import Remedy
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.backup_target import BackupTarget
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.rollout_status import RolloutAction
 from tests.support.pages import ROOT
 from tests.support.store import put, running_store
 

@@ -4,9 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.restored_policy import keep_safeguards
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
 
 WEB = ServiceSpec(name="web", routes=(RouteSpec(host="a.test", port=80),))
 GUARDED = RolloutPolicy(canary_tasks=1, promote_after_s=60.0, max_error_ratio=0.02, deadline_s=30.0)

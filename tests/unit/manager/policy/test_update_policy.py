@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.manager.policy.update_policy import is_rollback_target
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import Service, UpdateStatus
 
 
 @pytest.mark.parametrize(

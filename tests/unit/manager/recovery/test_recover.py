@@ -32,20 +32,27 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.model import features
-from swarmpy.model.alerts import AlertReceiver, ReceiverKind
-from swarmpy.model.backup_target import BackupTarget, Ownership
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.helper_services import loader_name
-from swarmpy.model.node import ManagerStatus, Node, NodeDescription, NodeSpec
-from swarmpy.model.reboot import NodeReboot
-from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.receivers import AlertReceiver, ReceiverKind
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.reboot import NodeReboot
+from swarmpy.model.cluster.recovery import (
+    ORDER_FILE,
+    REPORT_FILE,
+    STATE_FILE,
+    RecoveryKind,
+    RecoveryOrder,
+    RecoveryReport,
+)
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeRole, NodeState
-from swarmpy.model.upgrade import UPGRADE_ID, NodeUpgrade, Upgrade
-from swarmpy.model.volume_claim import VolumeClaim
-from swarmpy.model.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.storage.backup_target import BackupTarget, Ownership
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
+from swarmpy.model.workload.helper_services import loader_name
+from swarmpy.model.workload.service import Service
 from swarmpy.security.identity import Identity
 from tests.support.clock import FakeClock
 from tests.support.recovery import CrashingDisk, SimulatedCrash, counting_bytes, make_sealer, write_log

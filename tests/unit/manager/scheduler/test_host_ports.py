@@ -7,8 +7,8 @@ import msgspec
 from swarmpy.manager.scheduler.filters import NodeRequirements, check_host_ports
 from swarmpy.manager.scheduler.nodes import NodeSet, task_footprint
 from swarmpy.manager.scheduler.placement import place_tasks
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.service import ServiceVersion
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport
+from swarmpy.model.workload.service import ServiceVersion
 from tests.unit.manager.scheduler.test_placement import make_node, make_version
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.manager.scheduler.moves import describe_local_data
-from swarmpy.model.spec import ContainerSpec, Mount, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, TaskSpec
 from swarmpy.model.states import MountType
 
 VOLUME, BIND, TMPFS = MountType.VOLUME, MountType.BIND, MountType.TMPFS

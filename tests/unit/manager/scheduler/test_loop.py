@@ -15,12 +15,19 @@ from swarmpy.manager.scheduler.nodes import FAILURE_THRESHOLD, NodeSet, task_foo
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, T, Table
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Capability, Node
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import EndpointSpec, NetworkAttachment, OmittedSettings, PortSpec, ServiceSpec, UpdateConfig
+from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.service_spec import (
+    EndpointSpec,
+    NetworkAttachment,
+    OmittedSettings,
+    PortSpec,
+    ServiceSpec,
+    UpdateConfig,
+)
 from swarmpy.model.states import Availability, NetworkDriver, NodeState, TaskState, UpdateOrder
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import FakeProposer, put, running_store

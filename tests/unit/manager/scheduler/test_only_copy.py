@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.service_writes import remove_service
 from swarmpy.manager.store.tables import NODES, TASKS
-from swarmpy.model.node import AbsenceCause
+from swarmpy.model.cluster.node import AbsenceCause
 from swarmpy.model.states import NodeState
 from tests.support.cluster import service_spec
 from tests.support.store import put

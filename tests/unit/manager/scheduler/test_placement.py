@@ -13,11 +13,11 @@ from swarmpy.manager.scheduler.filters import NodeRequirements
 from swarmpy.manager.scheduler.nodes import FAILURE_THRESHOLD, NodeInfo, NodeSet, task_footprint
 from swarmpy.manager.scheduler.placement import PlacementResult as Placed
 from swarmpy.manager.scheduler.placement import place_pinned, place_tasks
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec, Platform
-from swarmpy.model.service import ServiceVersion, version_id
-from swarmpy.model.spec import ContainerSpec, Placement, Resources, TaskSpec
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.spec.service_spec import ContainerSpec, Placement, Resources, TaskSpec
 from swarmpy.model.states import Availability, NodeState, PlacementStrategy, Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion, version_id
+from swarmpy.model.workload.task import Task
 from tests.support.scenario import check_scenario
 
 STORIES = Path(__file__).parents[3] / "testdata" / "scheduler"

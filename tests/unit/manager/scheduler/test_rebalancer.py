@@ -12,10 +12,10 @@ from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.scheduler.rebalancer import Rebalancer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.cluster import Cluster, ClusterSpec
-from swarmpy.model.service import Service, UpdateStatus
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import NodeState, TaskState, UpdateState
+from swarmpy.model.workload.service import Service, UpdateStatus
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import run_control_loops
 from tests.support.store import put, running_store

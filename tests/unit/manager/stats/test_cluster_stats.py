@@ -12,14 +12,11 @@ from prometheus_client.exposition import generate_latest
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.stats.metrics import ClusterMetricsCollector
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.model.endpoints import AppProtocol, ServicePort
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
-from swarmpy.model.route import RouteSpec
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import ServiceSpec, TaskSpec
-from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.stats import RouteStats, TrafficTotals, Usage
-from swarmpy.model.stats_report import (
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.networking.endpoints import AppProtocol, ServicePort
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.reports.stats import RouteStats, TrafficTotals, Usage
+from swarmpy.model.reports.stats_report import (
     MAX_REPORT_BYTES,
     MAX_ROWS,
     DiskSample,
@@ -29,7 +26,10 @@ from swarmpy.model.stats_report import (
     StatsReport,
     Traffic,
 )
-from swarmpy.model.task import Task
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.workload.service import Endpoint, Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock
 from tests.support.store import running_store
 

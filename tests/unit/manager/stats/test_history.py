@@ -7,7 +7,7 @@ import tracemalloc
 import pytest
 
 from swarmpy.manager.stats.history import UsageHistory
-from swarmpy.model.stats import HISTORY_S, StatsPoint, Usage
+from swarmpy.model.reports.stats import HISTORY_S, StatsPoint, Usage
 
 
 def points(history, key, after_s=-1.0):

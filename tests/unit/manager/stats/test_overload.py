@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.manager.stats.overload import is_failing
-from swarmpy.model.stats import StatsPoint, Usage
+from swarmpy.model.reports.stats import StatsPoint, Usage
 
 
 def http(requests_per_s, errors_per_s=0.0, connections=2.0):

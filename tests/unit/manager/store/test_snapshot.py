@@ -15,11 +15,11 @@ from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.service import Service, ServiceVersion
-from swarmpy.model.spec import ServiceSpec, TaskSpec
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.task import Task
 from tests.support.store import FakeProposer, put, running_store
 
 

@@ -15,8 +15,8 @@ from swarmpy.manager.store.state import MAX_RESULTS, RequestResultCache
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.service import Service
-from swarmpy.model.spec import Healthcheck, ServiceSpec
+from swarmpy.model.spec.service_spec import Healthcheck, ServiceSpec
+from swarmpy.model.workload.service import Service
 from tests.support.clock import settle
 from tests.support.store import FakeProposer, running_store
 

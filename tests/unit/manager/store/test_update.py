@@ -15,9 +15,9 @@ from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.task import Task
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import run_iterations, settle
 from tests.support.store import FakeProposer, put, running_store
 

@@ -13,10 +13,10 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import MIN_HISTORY_CHANGES, CompactedError, next_or_deadline
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
-from swarmpy.model.task import Task
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.support.store import FakeProposer, put, running_store
 

@@ -19,10 +19,10 @@ from swarmpy.manager.upgrades import requests
 from swarmpy.manager.upgrades.loop import NODE_TIMEOUT_S, POLL_INTERVAL_S, UpgradeRunner
 from swarmpy.manager.upgrades.plan import after_recovery
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Capability, ManagerStatus, Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Capability, ManagerStatus, Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive, upload_name
 from swarmpy.model.states import Availability, NodeState
-from swarmpy.model.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive, upload_name
 from tests.support.clock import FakeClock, settle
 from tests.support.raft_group import FakeGroup
 from tests.support.store import put, running_store

@@ -18,11 +18,11 @@ from swarmpy.manager.transfers.existing_copies import use_copy
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.reports import left_behind_copy
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup import BackupPoint, BackupStatus
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.states import Availability, Defaults, NodeState, TaskState, VolumeAffinity
-from swarmpy.model.volume_claim import OtherCopy
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.volume_claim import OtherCopy
+from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.reasons import Reason
 from tests.support.store import put
 from tests.support.volume_swarm import database, three_nodes

@@ -6,9 +6,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import TASKS, VOLUME_CLAIMS
 from swarmpy.manager.volumes.data_moves import data_image
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim
 from tests.support.store import put
 from tests.support.users import access_api, grant, in_stack
 from tests.support.volume_swarm import database, three_nodes

@@ -16,11 +16,11 @@ from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model import features
-from swarmpy.model.host_programs import DISK, ProgramFault, ProgramUse
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.cluster.host_programs import DISK, ProgramFault, ProgramUse
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, UpdateOrder, VolumeAffinity
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes

@@ -15,7 +15,7 @@ from swarmpy.manager.volumes.location import locate
 from swarmpy.manager.volumes.reports import with_reports
 from swarmpy.model import features
 from swarmpy.model.states import Availability, Defaults, TaskState, UpdateOrder, VolumeAffinity
-from swarmpy.model.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, three_nodes
 

@@ -11,12 +11,12 @@ from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusRepor
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.model import features
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.image_volumes import volume_name
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import Task, TaskStatus
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.workload.task import Task, TaskStatus
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, run_control_loops, service_spec
 from tests.support.store import FakeProposer, put, running_store

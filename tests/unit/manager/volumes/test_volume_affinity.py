@@ -12,7 +12,7 @@ from swarmpy.manager.store.tables import VOLUME_CLAIMS
 from swarmpy.manager.volumes import recorder
 from swarmpy.model import features
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState, VolumeAffinity
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put
 from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, start_on_c, three_nodes

@@ -15,12 +15,12 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
 from swarmpy.model import features
-from swarmpy.model.rollout import UpdateHook
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
-from swarmpy.model.spec import STACK_LABEL, Mount, ServiceMode
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.spec.rollout import UpdateHook
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceMode
 from swarmpy.model.states import Availability, Defaults, ModeKind, MountType, NodeState, UpdateOrder, VolumeAffinity
-from swarmpy.model.volume import OWNER_LABEL
-from swarmpy.model.volume_copy import VolumeCopy
+from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.storage.volume_copy import VolumeCopy
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put
 from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes

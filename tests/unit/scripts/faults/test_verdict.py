@@ -12,7 +12,7 @@ from scripts.faults.workload import Append
 from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import CONFIGS
-from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
 from tests.sim.raft.history import History, Kind
 from tests.sim.raft.linearizability import TooHardError
 

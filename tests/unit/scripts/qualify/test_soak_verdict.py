@@ -10,8 +10,8 @@ from scripts.qualify.soak.actions import ACTIONS
 from scripts.qualify.soak.planted import BUGS
 from scripts.qualify.soak.verdict import Gauge
 from scripts.trial.accounting import Period
-from swarmpy.model.backup import BackupPoint, BackupStatus
-from swarmpy.model.issues import ClusterIssue, Condition, Remedy
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
 
 BY_NAME = {action.name: action for action in ACTIONS}
 

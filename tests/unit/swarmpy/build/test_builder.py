@@ -13,7 +13,7 @@ from swarmpy.build.base_images import with_full_history
 from swarmpy.build.builder import BuildSpec, build
 from swarmpy.daemon.node_address import primary_address
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.image import ImageLayer
+from swarmpy.model.spec.image import ImageLayer
 from swarmpy.registry.manifests import DOCKER_LAYER_GZIP, OCI_LAYER_GZIP, digest_of
 from swarmpy.registry.platforms import host_platform
 from tests.support.buildah import export_output

@@ -17,8 +17,8 @@ from swarmpy.cli.access.grants import (
 from swarmpy.cli.access.user import without_grants
 from swarmpy.cli.session import Session
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.access import Token
-from swarmpy.model.node import Node, NodeSpec
+from swarmpy.model.access.users import Token
+from swarmpy.model.cluster.node import Node, NodeSpec
 from swarmpy.model.states import NodeRole
 from tests.support.store import put
 from tests.support.users import access_api

@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.errors import not_found
-from swarmpy.model.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
 from tests.unit.swarmpy.cli.test_interruption import returning
 
 SAVED = BackupStatus(id="data", volume="data", service="db", schedule="@daily", latest=BackupPoint("1" * 8))

@@ -13,9 +13,9 @@ import pytest
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import AbsenceCause, NodeAbsence, UnservedPort
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import AbsenceCause, NodeAbsence, UnservedPort
 from swarmpy.model.states import Defaults, NodeState, TaskState
+from swarmpy.model.workload.service import Service
 from tests.support.control import (
     NOW,
     FakeCluster,

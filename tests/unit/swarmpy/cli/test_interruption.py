@@ -6,8 +6,8 @@ import signal
 import pytest
 
 from swarmpy.errors import precondition
-from swarmpy.model.backup import BackupStatus
-from swarmpy.model.volume_transfer import TransferPlan, VolumeTransfer
+from swarmpy.model.storage.backup import BackupStatus
+from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 
 MOVE = VolumeTransfer(id="t", volumes=("data", "wal"), node_id="n2", node_name="n2", old_node_id="n1")
 SEE = "continues on the managers: see `swarmpy operation ls`, or cancel it with"

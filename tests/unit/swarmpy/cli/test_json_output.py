@@ -9,10 +9,10 @@ from msgspec.structs import replace
 from swarmpy.client import LogBatch, LogLine
 from swarmpy.deploy.route_checks import Probes
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.reboot import NodeReboot, RebootStep
-from swarmpy.model.route_status import RouteListing
-from swarmpy.model.upgrade import NodeUpgrade, Upgrade, UpgradeStep
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
+from swarmpy.model.cluster.upgrade import NodeUpgrade, Upgrade, UpgradeStep
+from swarmpy.model.networking.route_status import RouteListing
 from tests.support.command_tree import all_commands
 from tests.unit.swarmpy.cli.test_interruption import returning
 from tests.unit.swarmpy.cli.test_route_explain import NODE, ROUTE

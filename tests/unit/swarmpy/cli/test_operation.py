@@ -3,7 +3,7 @@
 import json
 
 from swarmpy.errors import precondition
-from swarmpy.model.operation import Operation
+from swarmpy.model.reports.operation import Operation
 from tests.support.control import NOW
 
 MOVE = Operation("move/data", "move", "volume data", service="db", step="copying", since=NOW - 115)

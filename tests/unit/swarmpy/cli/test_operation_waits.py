@@ -6,12 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.client.cluster import ClusterCalls
-from swarmpy.model.backup import BackupPoint, BackupStatus
+from swarmpy.model.cluster.node import DrainImpact
 from swarmpy.model.features import LEVEL
-from swarmpy.model.mesh import MeshImpact, MeshPhase, MeshSpec, MeshStatus
-from swarmpy.model.node import DrainImpact
-from swarmpy.model.operation import Operation
-from swarmpy.model.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.networking.mesh import MeshImpact, MeshPhase, MeshSpec, MeshStatus
+from swarmpy.model.reports.operation import Operation
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 from tests.unit.swarmpy.cli.test_interruption import returning
 
 SAVED = BackupStatus(id="data", volume="data", target="main", latest=BackupPoint("1" * 8, size_bytes=1))

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.deploy.rollout import group
-from swarmpy.model.service import Move, UpdateStatus
 from swarmpy.model.states import UpdateState
+from swarmpy.model.workload.service import Move, UpdateStatus
 from tests.support.control import run_all
 
 CREATE = "swarmpy service create -d --process --update-monitor 1ms"

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 
 from swarmpy.cli.flags.field_mapping import flag_for_field
 from swarmpy.cli.service.flags import UPDATE_FLAGS
-from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
-from swarmpy.model.spec import ServiceMode
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceMode
 from swarmpy.model.states import ModeKind
 from swarmpy.model.validate import validate_service
 from tests.unit.swarmpy.cli.test_route_flags import WEB, updated

@@ -9,15 +9,15 @@ import pytest
 from swarmpy.cli.resolve.explanation import DnsClusterView, DnsLookupResponse, explain_response
 from swarmpy.cli.resolve.matching import DnsQueryOrigin, expected_addresses, match_name, matches_expected
 from swarmpy.cli.resolve.targets import DnsTarget, DnsTargetContainer, container_target, service_target
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.network import NetworkAddress
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.rollout import RolloutPolicy
-from swarmpy.model.rollout_status import RolloutStatus
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.networking.network import NetworkAddress
+from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.rollout_status import RolloutStatus
+from swarmpy.model.workload.service import Endpoint, Service
+from swarmpy.model.workload.task import Task
 
 NODES = {
     name: Node(id=name, spec=NodeSpec(name=name), data_addr=f"10.9.0.{number}", state=NodeState.READY)

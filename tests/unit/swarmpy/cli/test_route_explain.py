@@ -12,11 +12,11 @@ from swarmpy.cli.route.probes import request_url
 from swarmpy.deploy.rollout.urls import ROUTES_TIMEOUT_S, await_released_ports, route_warnings
 from swarmpy.deploy.route_checks import Outcome, Probes, UrlResult, check_route, find_routes, known_problems
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import ManagerStatus, Node, client_addresses
-from swarmpy.model.route import EdgeSpec, RouteSpec
-from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
-from swarmpy.model.service import Service
-from swarmpy.model.spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.cluster.node import ManagerStatus, Node, client_addresses
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec
+from swarmpy.model.networking.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, ServiceSpec
+from swarmpy.model.workload.service import Service
 from tests.support.clock import FakeClock, settle
 from tests.support.ports import free_port
 

@@ -13,11 +13,11 @@ from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
 from swarmpy.cli.swarm import group
 from swarmpy.cli.swarm.edge_flags import EDGE_FLAGS, apply_edge_flags
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.route import DEFAULT_EDGE, EdgeSpec, RouteSpec
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
-from swarmpy.model.template import target_ports
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.route import DEFAULT_EDGE, EdgeSpec, RouteSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.model.validate import validate_cluster_spec, validate_service
+from swarmpy.model.workload.template import target_ports
 from swarmpy.parsing.routes import format_route
 
 WEB = ServiceSpec(name="web", task=TaskSpec(container=ContainerSpec(image="web")))

@@ -18,8 +18,8 @@ from swarmpy.client import ListedService, ServiceSpec, ServiceStatus
 from swarmpy.client.running_tasks import RunningTask
 from swarmpy.client.sessions import Ended
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 @pytest.mark.parametrize(

@@ -4,7 +4,7 @@ import click
 import pytest
 
 from swarmpy.cli.main import cli
-from swarmpy.model.node import DrainImpact
+from swarmpy.model.cluster.node import DrainImpact
 from swarmpy.model.states import Availability
 from tests.unit.swarmpy.cli.test_interruption import returning
 

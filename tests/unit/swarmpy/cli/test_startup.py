@@ -78,10 +78,10 @@ NEVER_NEEDED = (
 @pytest.mark.parametrize(
     ("modules", "unneeded"),
     [
-        pytest.param("cli.service.ls client.services", ("swarmpy.model.node",), id="service ls"),
+        pytest.param("cli.service.ls client.services", ("swarmpy.model.cluster.node",), id="service ls"),
         pytest.param("cli.stack.group client.services client.tasks client.nodes", (), id="stack ps"),
-        pytest.param("cli.container.ls client.containers client.local", ("swarmpy.model.service",), id="ps"),
-        pytest.param("cli.service.logs client.log_search", ("swarmpy.model.spec",), id="service logs"),
+        pytest.param("cli.container.ls client.containers client.local", ("swarmpy.model.workload.service",), id="ps"),
+        pytest.param("cli.service.logs client.log_search", ("swarmpy.model.spec.service_spec",), id="service logs"),
     ],
 )
 def test_frequent_commands_import_no_unneeded_modules(modules: str, unneeded: tuple[str, ...]) -> None:

@@ -5,7 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.output.tasks import TaskListing
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.backup_policy import BackupPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.states import NodeState, VolumeAffinity
 from tests.support.volume_swarm import database, three_nodes
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.cli.top import render
-from swarmpy.model.stats import NodeStats, ServiceStats, Usage
+from swarmpy.model.reports.stats import NodeStats, ServiceStats, Usage
 
 BUSY = Usage(
     cpu_cores=1.0,

@@ -29,12 +29,12 @@ from swarmpy.client.containers import Containers
 from swarmpy.client.images import Images
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.ids import new_id
-from swarmpy.model.adoption import ImagePull
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.deploys.adoption import ImagePull
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Availability, ModeKind, NodeRole, Runtime
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.rpc.status import to_metadata
 from tests.support.control import FakeCluster
 from tests.support.registries import InstantClock

@@ -12,8 +12,8 @@ import pytest
 
 from swarmpy.client import Client
 from swarmpy.client.cluster_events import follow_cluster, follow_events
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.states import NodeRole
 from tests.support.control import FakeCluster
 from tests.support.control_server import FakeServer

@@ -7,12 +7,12 @@ import pytest
 
 from swarmpy.client.results import Change
 from swarmpy.client.tracker import ProgressTracker
-from swarmpy.model.job import Run
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import ModeKind, RunState, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 
 MODE = ServiceMode(kind=ModeKind.REPLICATED_JOB, total_completions=3)
 JOB = Service(id="s", spec=ServiceSpec(name="migrate", mode=MODE), version=1, runs=(Run(iteration=2, spec_version=1),))

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from swarmpy.client.drain import drain
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 OLD = Task(id="old", service_id="s", spec_version=1, slot=1, node_id="n1", state=TaskState.RUNNING, ready=True)
 STOPPED = replace(OLD, state=TaskState.SHUTDOWN, desired_state=TaskState.SHUTDOWN, ready=False)

@@ -10,10 +10,10 @@ from swarmpy.client import Client
 from swarmpy.client.known_networks import containers_on
 from swarmpy.docker_json.network import cluster_network_view, network_document
 from swarmpy.errors import precondition
-from swarmpy.model.attachment import ContainerAttachment
-from swarmpy.model.container import Container, ContainerConfig, ContainerNetwork
-from swarmpy.model.network import Network, NetworkAddress, NetworkSpec
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
+from swarmpy.model.spec.container import Container, ContainerConfig, ContainerNetwork
+from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.model.workload.attachment import ContainerAttachment
 
 FRONT = cluster_network_view(Network(id="f", spec=NetworkSpec(name="front"), subnet="10.0.1.0/24"))
 

@@ -7,11 +7,11 @@ from swarmpy.cli.output.summaries import format_replicas
 from swarmpy.client import ServiceStatus
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.docker_json.service import service_document
-from swarmpy.model.analysis import Analysis, AnalysisVerdict
-from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.rollout_status import RolloutAction, RolloutStage
-from swarmpy.model.service import UpdateStatus
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
+from swarmpy.model.workload.service import UpdateStatus
 from tests.support.releases import paused_by_hand, rolled_back, with_canary, with_request
 from tests.unit.swarmpy.client.test_waiting import make_service, make_task
 

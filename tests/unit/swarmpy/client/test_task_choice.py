@@ -8,7 +8,7 @@ from swarmpy.client.running_tasks import RunningTask, rank_tasks
 from swarmpy.client.task_dialer import CLOSED_PORT_WAIT_S, dial_any
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock
 

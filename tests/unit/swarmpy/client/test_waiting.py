@@ -16,9 +16,8 @@ from swarmpy.client.service_wait import ServiceWait, wait_for_verdict
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import Node, NodeSpec
-from swarmpy.model.service import Service, ServiceVersion, UpdateStatus
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Placement,
     RestartPolicy,
@@ -35,8 +34,9 @@ from swarmpy.model.states import (
     TaskState,
     UpdateState,
 )
-from swarmpy.model.task import Task
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from tests.support.control import NOW, FakeCluster, by_hand, complete, run_tasks
 
 TEMPLATE = TaskSpec(runtime=Runtime.PROCESS, container=ContainerSpec(args=("sleep", "1")))

@@ -10,14 +10,14 @@ from yarl import URL
 from swarmpy.client import Changes, Consensus, ConsensusMember, ListedService, SwarmError
 from swarmpy.clock import SystemClock
 from swarmpy.dashboard.server import serve
-from swarmpy.model.config import Config
-from swarmpy.model.deploys import StackDeploy
-from swarmpy.model.network import Network
-from swarmpy.model.node import Node
-from swarmpy.model.route_status import RouteListing
-from swarmpy.model.secret import Secret
-from swarmpy.model.service import Service
-from swarmpy.model.task import Task
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.networking.network import Network
+from swarmpy.model.networking.route_status import RouteListing
+from swarmpy.model.spec.config import Config
+from swarmpy.model.spec.secret import Secret
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 
 
 def returning(value):

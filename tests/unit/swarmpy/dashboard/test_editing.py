@@ -12,10 +12,10 @@ from swarmpy.client import SwarmError
 from swarmpy.client.service_results import SpecCheck
 from swarmpy.dashboard.service_forms import SETTINGS, apply_flags, environment_flags, environment_text, settings_flags
 from swarmpy.errors import Problem
-from swarmpy.model.access import Grant, Role, Token
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Placement, Resources, ServiceSpec, TaskSpec
+from swarmpy.model.access.users import Grant, Role, Token
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Placement, Resources, ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import Service
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning
 
 

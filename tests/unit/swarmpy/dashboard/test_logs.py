@@ -13,14 +13,14 @@ from swarmpy.client.log_lines import MissingNode
 from swarmpy.dashboard.ansi import MAX_SEQUENCES, parse_spans
 from swarmpy.dashboard.logs import BACKLOG_LINES, EARLIER_LINES, MAX_LINE_BYTES, LogRequest, format_lines
 from swarmpy.dashboard.time_zones import COOKIE, parse_zone
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.pattern import parse_pattern
-from swarmpy.model.service import Service, SourceRevision
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.pattern import parse_pattern
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, SourceRevision
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning
 

@@ -21,35 +21,35 @@ from swarmpy.dashboard.pages.services import TABS
 from swarmpy.dashboard.spec_changes import spec_changes
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.status import update_controls
-from swarmpy.model import spec
-from swarmpy.model.access import CallerIdentity, Grant, Role
-from swarmpy.model.alerts import AlertMute, MuteKind, ReceiverStatus
-from swarmpy.model.autoscaling import AutoscalingPolicy, ScalingDecision
-from swarmpy.model.backup import BackupPoint, BackupStatus
-from swarmpy.model.config import Config, ConfigSpec
-from swarmpy.model.deploys import DeployedService, DeployResult, StackDeploy
-from swarmpy.model.endpoints import ServicePort, Transport
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.history import HistoryEntry
-from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.issues import ClusterIssue, Remedy
-from swarmpy.model.job import Run, ScheduleStatus
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.node import Node, NodeDescription, NodeSpec, Platform
-from swarmpy.model.operation import Operation
-from swarmpy.model.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
-from swarmpy.model.rollout import RolloutPolicy, UpdateHook
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
-from swarmpy.model.secret import Secret, SecretSpec
-from swarmpy.model.service import Endpoint, Service, SourceRevision, UpdateStatus
+from swarmpy.model.access.users import CallerIdentity, Grant, Role
+from swarmpy.model.alerts.issues import ClusterIssue, Remedy
+from swarmpy.model.alerts.receivers import AlertMute, MuteKind, ReceiverStatus
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec, Platform
+from swarmpy.model.cluster.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
+from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.networking.endpoints import ServicePort, Transport
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.networking.route_status import CertificateStatus, EdgeNodeStatus, RouteListing, RouteStatus
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.reports.operation import Operation
+from swarmpy.model.reports.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
+from swarmpy.model.reports.urls import port_urls, route_url
+from swarmpy.model.spec import service_spec as spec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy, ScalingDecision
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.states import ModeKind, MountType, NodeState, TaskState, UpdateState
-from swarmpy.model.stats import NodeStats, RouteStats, ServiceStats, StatsPoint, Usage
-from swarmpy.model.task import Task
-from swarmpy.model.urls import port_urls, route_url
-from swarmpy.model.verdict import NodeVerdict
-from swarmpy.model.volume import LocalVolume
-from swarmpy.model.volume_transfer import VolumeTransfer
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.volume import LocalVolume
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.job import Run, ScheduleStatus
+from swarmpy.model.workload.service import Endpoint, Service, SourceRevision, UpdateStatus
+from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import NodeVerdict
 from tests.support.clock import FakeClock
 from tests.support.releases import paused_by_hand, rolled_back, with_canary
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning, status

@@ -16,10 +16,10 @@ from swarmpy.clock import SystemClock
 from swarmpy.daemon.installation import Installation
 from swarmpy.dashboard.shared import sessions, upgrades
 from swarmpy.dashboard.shared.server import LOGIN_BURST, SESSION_COOKIE, serve_shared
-from swarmpy.model.access import CallerIdentity, Token, User
-from swarmpy.model.audit import AuditPage, AuditRecord, AuditTarget
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.access.audit import AuditPage, AuditRecord, AuditTarget
+from swarmpy.model.access.users import CallerIdentity, Token, User
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.security.pkce import state_of
 from tests.support.clock import FakeClock, settle
 from tests.support.users import grant, in_stack

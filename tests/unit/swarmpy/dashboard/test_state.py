@@ -11,11 +11,11 @@ from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.queries import MAX_AGE_S, MIN_AGE_S
 from swarmpy.dashboard.state import NO_LEADER, PROBE_INTERVAL_S, RETRY_PAUSE_S, ClusterState
 from swarmpy.dashboard.status import service_badge
-from swarmpy.model.issues import ClusterIssue, Condition
-from swarmpy.model.node import Node
-from swarmpy.model.service import Service, UpdateStatus
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import NodeState, UpdateState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock, settle
 from tests.unit.swarmpy.dashboard.fakes import FakeClient
 

@@ -15,7 +15,8 @@ from swarmpy.docker_json.container_request import parse_container_request
 from swarmpy.docker_json.container_summary import container_summary, format_status
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.container import (
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.container import (
     CheckResult,
     Container,
     ContainerConfig,
@@ -26,8 +27,7 @@ from swarmpy.model.container import (
     InheritedConfig,
     PortBinding,
 )
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.spec import ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType
 
 UP, PAUSED, EXITED = ContainerStatus.RUNNING, ContainerStatus.PAUSED, ContainerStatus.EXITED

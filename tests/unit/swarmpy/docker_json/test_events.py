@@ -7,9 +7,9 @@ import pytest
 
 from swarmpy.client.results import Change
 from swarmpy.docker_json.events import cluster_event
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceMode, ServiceSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
+from swarmpy.model.workload.service import Service
 
 NETWORK = Network(id="n1", spec=NetworkSpec(name="front"), created_at=1.0, updated_at=1.0)
 SERVICE = Service(id="s1", spec=ServiceSpec(name="web"), created_at=1.0, updated_at=1.0)

@@ -14,12 +14,11 @@ from swarmpy.docker_json.service import service_document, spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.engine_api.service_updates import restricted_update
-from swarmpy.model.autoscaling import AutoscalingPolicy
-from swarmpy.model.backup_policy import BackupPolicy
-from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort
-from swarmpy.model.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
-from swarmpy.model.service import Endpoint, Service, UpdateStatus
-from swarmpy.model.spec import (
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     FileReference,
@@ -31,6 +30,7 @@ from swarmpy.model.spec import (
     TaskSpec,
 )
 from swarmpy.model.states import ModeKind, PlacementStrategy, Runtime, UpdateState, VolumeAffinity
+from swarmpy.model.workload.service import Endpoint, Service, UpdateStatus
 from swarmpy.template.optional_fields import with_zero_values
 from tests.unit.swarmpy.docker_json.test_requests import WHOLE
 

@@ -6,9 +6,9 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import mount_document
 from swarmpy.docker_json.mount_request import parse_mount_entry
 from swarmpy.docker_json.volume import volume_document, volume_with_users
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.storage.volume import LocalVolume
 
 
 def test_tmpfs_options_without_api_fields_are_listed() -> None:

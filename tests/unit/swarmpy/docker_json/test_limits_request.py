@@ -7,8 +7,8 @@ import pytest
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.limits_request import limit_warnings, limits_document, with_limits
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import ContainerConfig, HostConfig
-from swarmpy.model.spec import Resources, TaskSpec
+from swarmpy.model.spec.container import ContainerConfig, HostConfig
+from swarmpy.model.spec.service_spec import Resources, TaskSpec
 
 MB = 1024 * 1024
 ASKED = {

@@ -25,11 +25,11 @@ from swarmpy.docker_json.network_request import (
     parse_network_request,
 )
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.network import BRIDGE, Network, NetworkRow, NetworkSpec, apply_config_network
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
+from swarmpy.model.networking.network import BRIDGE, Network, NetworkRow, NetworkSpec, apply_config_network
+from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.validate import validate_network_spec
+from swarmpy.model.workload.network_rows import to_network_row
 
 COMPOSE = {
     "Name": "shop_front",

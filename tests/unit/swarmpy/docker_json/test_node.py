@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from swarmpy.docker_json.node import node_document
-from swarmpy.model.node import Node, NodeDescription
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Node, NodeDescription
+from swarmpy.model.spec.service_spec import Resources
 
 
 def test_named_generic_resources_are_listed() -> None:

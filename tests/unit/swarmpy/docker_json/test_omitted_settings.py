@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.docker_json.extension_fields import mark_omitted_settings
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.model.spec import OmittedSettings
+from swarmpy.model.spec.service_spec import OmittedSettings
 
 
 def test_a_new_service_records_that_it_has_chosen_every_setting() -> None:

@@ -13,7 +13,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ContainerSpec, DeviceMapping, Isolation, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, DeviceMapping, Isolation, ServiceSpec, TaskSpec
 
 PROFILE = '{"defaultAction":"SCMP_ACT_ALLOW"}'
 CUSTOM = {"Mode": "custom", "Profile": base64.b64encode(PROFILE.encode()).decode()}

@@ -12,9 +12,9 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request, service_warnings
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import Container, HostConfig, PortBinding, RestartKind, RestartRule
-from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport
-from swarmpy.model.spec import (
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport
+from swarmpy.model.spec.container import Container, HostConfig, PortBinding, RestartKind, RestartRule
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Healthcheck,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.docker_json.stats import StatsSample, stats_document
-from swarmpy.model.usage import ContainerFigures
+from swarmpy.model.reports.usage import ContainerFigures
 
 
 def test_page_cache_is_reported_for_clients_to_subtract() -> None:

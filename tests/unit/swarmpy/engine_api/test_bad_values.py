@@ -11,7 +11,7 @@ from swarmpy.docker_json.container_request import parse_container_request
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.network_request import network_warnings
 from swarmpy.docker_json.service_request import service_warnings
-from swarmpy.model.container import ContainerStatus
+from swarmpy.model.spec.container import ContainerStatus
 from swarmpy.model.validate import validate_container
 from tests.unit.swarmpy.engine_api.test_containers import Node, http, node, said
 

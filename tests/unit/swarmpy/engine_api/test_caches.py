@@ -9,9 +9,9 @@ import msgspec
 
 from swarmpy.docker_json.container_summary import container_summary
 from swarmpy.engine_api.caches import ContainerSummaryCache, ServiceDocumentCache, to_docker_container
-from swarmpy.model.container import Container, ContainerConfig, ContainerState, ContainerStatus
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec, TaskSpec
+from swarmpy.model.spec.container import Container, ContainerConfig, ContainerState, ContainerStatus
+from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
+from swarmpy.model.workload.service import Service
 
 
 def test_document_is_built_once_per_version() -> None:

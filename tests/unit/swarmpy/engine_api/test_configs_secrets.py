@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.engine_api.handlers.configs_secrets import CONFIG, MAX_CONCURRENT_FETCHES, list_objects
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.config import Config, ConfigSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
 
 
 class Configs:

@@ -7,8 +7,8 @@ from typing import Any
 from aiohttp.test_utils import TestClient
 from msgspec.structs import replace
 
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.spec import LogDriver, TaskSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import LogDriver, TaskSpec
 from tests.unit.swarmpy.engine_api.test_containers import WEB, Node, http, node, said
 
 __all__ = ["http", "node"]  # fixtures

@@ -24,10 +24,10 @@ from swarmpy.engine_api.handlers.containers import not_found_error
 from swarmpy.engine_api.output import STDERR, STDOUT, frame
 from swarmpy.engine_api.server import make_app
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.model.container import Container, ContainerConfig, ContainerState, ContainerStatus
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.image import LocalImage
-from swarmpy.model.spec import ContainerSpec, NetworkAttachment, TaskSpec
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.container import Container, ContainerConfig, ContainerState, ContainerStatus
+from swarmpy.model.spec.image import LocalImage
+from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, TaskSpec
 from swarmpy.reasons import Reason
 
 ID = "4zjrcd5bzjyb1m4vhi0slw5nd"

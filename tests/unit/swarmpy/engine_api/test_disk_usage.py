@@ -8,8 +8,8 @@ import pytest
 from aiohttp.test_utils import TestClient
 
 from swarmpy.client.images import ImageDetail
-from swarmpy.model.image import ImageLayer, LocalImage
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.spec.image import ImageLayer, LocalImage
+from swarmpy.model.storage.volume import LocalVolume
 from tests.unit.swarmpy.engine_api.test_containers import Node, http, node, said
 
 __all__ = ["http", "node"]  # fixtures

@@ -12,7 +12,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from swarmpy.client import Client
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.server import make_app
-from swarmpy.model.container import ContainerConfig
+from swarmpy.model.spec.container import ContainerConfig
 
 
 class Node:

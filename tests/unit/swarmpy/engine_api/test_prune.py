@@ -13,9 +13,9 @@ from swarmpy.client import Client
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.server import make_app
 from swarmpy.errors import SwarmError, not_found, precondition
-from swarmpy.model.container import Container, ContainerConfig
-from swarmpy.model.network import Network, NetworkSpec
-from swarmpy.model.spec import ContainerSpec, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.model.spec.container import Container, ContainerConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 
 
 class Kept:

@@ -18,7 +18,7 @@ from swarmpy.client.images import PulledImage
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.server import make_app
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.image import LocalImage
+from swarmpy.model.spec.image import LocalImage
 
 
 class Images:

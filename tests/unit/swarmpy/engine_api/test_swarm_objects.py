@@ -17,9 +17,9 @@ from msgspec.structs import replace
 from swarmpy.client import Client
 from swarmpy.engine_api.call import NO_HEADERS, EngineState
 from swarmpy.engine_api.server import make_app, make_runner
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.service import UpdateStatus
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.workload.service import UpdateStatus
 from tests.support.control import FakeCluster, fake_id
 from tests.support.control_server import FakeServer
 

@@ -19,7 +19,7 @@ from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.main import Gateway
 from swarmpy.gateway.protocol import GatewaySettings, GatewayUpdate
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.status import CREDENTIAL_KEY
 from swarmpy.security import x509

@@ -12,7 +12,7 @@ import pytest
 from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.dial import user_port_channel

@@ -9,8 +9,8 @@ import pytest
 from swarmpy.client.contexts import ContextStore, parse_context
 from swarmpy.client.user_context import UserPortContext, parse_hosts
 from swarmpy.errors import SwarmError
-from swarmpy.model.access_spec import AccessSpec
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.validate.cluster import validate_cluster_spec
 
 SECRET = "SWMUSR-1-secret"

@@ -9,11 +9,11 @@ from swarmpy.engine_api.projects import PROJECT_FIELDS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.allowlist.exceptions import ExceptionKind, Exceptions, parse_allow
 from swarmpy.model.allowlist.fields import SPEC_FIELDS, Fields, find_needs
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 
 
 def structs_in(annotation):

@@ -5,7 +5,7 @@ import pytest
 from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, read_credentials
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import SwarmError
-from swarmpy.model.backup_target import TargetCredentials, target_kind
+from swarmpy.model.storage.backup_target import TargetCredentials, target_kind
 from swarmpy.restic.errors import ErrorOutput
 from swarmpy.restic.process import restic_location
 

@@ -14,16 +14,16 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.flags import CREATE_FLAGS
 from swarmpy.cli.volume.lost import held_back
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.backup import BackupPoint, saved_together, select_point
-from swarmpy.model.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.backup_target import TargetAccess, TargetCredentials, check_credentials
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
+from swarmpy.model.storage.backup import BackupPoint, saved_together, select_point
+from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials, check_credentials
 from swarmpy.model.validate import validate_service
 from swarmpy.parsing.backup import SETTINGS, format_settings, with_settings
 from swarmpy.restic.errors import ErrorOutput
 from swarmpy.restic.process import build_command, restic_location
 from swarmpy.restic.snapshots import Snapshot, abandoned, complete_backups, expired
 from swarmpy.security.recovery_key import check_recovery_key, new_recovery_key, repository_access
-from tests.unit.swarmpy.model.test_autoscaling import spec_from
+from tests.unit.swarmpy.model.spec.test_autoscaling import spec_from
 
 VOLUME = "--mount src=db,dst=/db"
 DUMP = f"{VOLUME} --backup-dump save --backup-restore load"

@@ -7,10 +7,10 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport
-from swarmpy.model.node import NodeSpec
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import NodeSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     FileReference,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.spec import ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.validate import validate_service
 
 

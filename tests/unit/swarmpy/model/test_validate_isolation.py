@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.model.spec import ContainerSpec, Healthcheck, Mount, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, Runtime
 from swarmpy.model.validate.container import check_container
 from swarmpy.model.validate.service import check_templates

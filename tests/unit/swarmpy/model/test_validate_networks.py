@@ -5,13 +5,13 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.container import ContainerConfig, PortBinding
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate, Neighbour
-from swarmpy.model.network import NetworkAddress, NetworkSpec, requested_mtu
-from swarmpy.model.node import Capability
-from swarmpy.model.required_capabilities import needed_capabilities
-from swarmpy.model.spec import (
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate, Neighbour
+from swarmpy.model.networking.network import NetworkAddress, NetworkSpec, requested_mtu
+from swarmpy.model.placement.required_capabilities import needed_capabilities
+from swarmpy.model.spec.container import ContainerConfig, PortBinding
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     NetworkAttachment,

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.model.seccomp import MAX_PROFILE_BYTES
-from swarmpy.model.spec import ContainerSpec, DeviceMapping, Isolation
+from swarmpy.model.spec.seccomp import MAX_PROFILE_BYTES
+from swarmpy.model.spec.service_spec import ContainerSpec, DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode, Runtime
 from swarmpy.model.validate.container import check_container
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.model.container import ContainerConfig, RestartKind, RestartRule
-from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
+from swarmpy.model.spec.container import ContainerConfig, RestartKind, RestartRule
+from swarmpy.model.spec.service_spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.model.validate import validate_container
 
 

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.payloads import CONFIGS_DIR, SECRETS_DIR, mounted_files, target_path
-from swarmpy.model.spec import ContainerSpec, FileReference
+from swarmpy.model.spec.payloads import CONFIGS_DIR, SECRETS_DIR, mounted_files, target_path
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference
 from swarmpy.parsing.file_references import merge_file_references, parse_file_reference
 
 

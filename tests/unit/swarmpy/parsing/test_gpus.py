@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ContainerSpec, Isolation
+from swarmpy.model.spec.service_spec import ContainerSpec, Isolation
 from swarmpy.parsing.gpus import parse_gpus, with_gpus
 
 

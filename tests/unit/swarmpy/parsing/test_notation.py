@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import AppProtocol, PublishMode, Transport
-from swarmpy.model.spec import DeviceMapping, PortSpec, Ulimit
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport
+from swarmpy.model.spec.service_spec import DeviceMapping, PortSpec, Ulimit
 from swarmpy.model.states import RestartCondition
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import merge_env, parse_env, parse_labels, read_env_file

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 
 from swarmpy.addresses import Address, parse_address
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.provision import checks
 from swarmpy.provision.archive import Manifest, ReleaseArchive
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.firewall import PortRule
-from swarmpy.model.mesh import MeshSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.firewall import PortRule
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.provision.firewall import commands, management_problems, needed_rules
 
 RULES = (PortRule("tcp", 2377, 2378), PortRule("esp", source="10.0.0.2"))

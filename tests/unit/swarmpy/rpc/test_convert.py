@@ -16,23 +16,15 @@ from hypothesis import strategies as st
 
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import SwarmError
-from swarmpy.model import (
-    access_spec,
-    attachment,
-    cluster,
-    config,
-    endpoints,
-    issues,
-    network,
-    node,
-    route,
-    secret,
-    service,
-    spec,
-    states,
-    task,
-)
+from swarmpy.model import states
+from swarmpy.model.access import settings as access_spec
+from swarmpy.model.alerts import issues
 from swarmpy.model.base import Model
+from swarmpy.model.cluster import cluster, node
+from swarmpy.model.networking import endpoints, network, route
+from swarmpy.model.spec import config, secret
+from swarmpy.model.spec import service_spec as spec
+from swarmpy.model.workload import attachment, service, task
 from swarmpy.rpc.convert import from_proto, to_proto
 
 MODULES = (attachment, cluster, config, endpoints, issues, network, node, route, secret, service, spec, task)

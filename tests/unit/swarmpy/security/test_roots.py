@@ -11,7 +11,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from cryptography.x509.oid import NameOID
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import NextRoot, RootCA
+from swarmpy.model.cluster.cluster import NextRoot, RootCA
 from swarmpy.model.states import NodeRole
 from swarmpy.security.external_root import validate_external_root
 from swarmpy.security.issuer import current_issuer

@@ -15,9 +15,9 @@ import pytest
 from swarmpy.archive.compression import GZIP_MAGIC
 from swarmpy.archive.zstandard import zstd
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.node import Node, NodeDescription, NodeSpec
-from swarmpy.model.node import Platform as NodePlatform
-from swarmpy.model.spec import Placement, ServiceSpec, TaskSpec
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.node import Platform as NodePlatform
+from swarmpy.model.spec.service_spec import Placement, ServiceSpec, TaskSpec
 from swarmpy.registry.manifests import digest_of
 from swarmpy.registry.platforms import parse_platform
 from swarmpy.shipping.archives import read_archive

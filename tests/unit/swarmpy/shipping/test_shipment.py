@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
+from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
 from swarmpy.registry.manifests import OCI_LAYER_GZIP, OCI_LAYER_ZSTD
 from swarmpy.shipping.images import PackedImage, parse_config
 from swarmpy.shipping.layers import PackedLayer, pack_layer

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.spec import ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.spec_diff.compose_keys import compose_key
 
 SPEC = ServiceSpec(task=TaskSpec(container=ContainerSpec(env=("A=1", "B=2"))))

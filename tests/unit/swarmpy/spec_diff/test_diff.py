@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse

@@ -10,8 +10,8 @@ import msgspec
 from swarmpy.docker_json.extension_fields import mark_explicit_configs
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Service
 from swarmpy.spec_diff.equivalence import are_equivalent
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse

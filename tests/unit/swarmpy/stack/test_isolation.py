@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.model.states import NamespaceMode
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.load import load

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import Schedule, ServiceMode
+from swarmpy.model.spec.service_spec import Schedule, ServiceMode
 from swarmpy.model.states import ConcurrencyPolicy, ModeKind
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.tree import parse

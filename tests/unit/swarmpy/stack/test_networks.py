@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.spec import STACK_LABEL, NetworkAttachment
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, Runtime
 from swarmpy.stack.diagnostics import StackDiagnostics
 from swarmpy.stack.files.tree import parse

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.model.spec import ContainerSpec, DeviceMapping, Isolation, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, DeviceMapping, Isolation, ServiceSpec, TaskSpec
 from swarmpy.model.states import NamespaceMode
 from swarmpy.stack.permissions import drop_forbidden_privileges
 

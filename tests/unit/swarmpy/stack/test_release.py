@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.rollout import UpdateHook
+from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.include import with_included

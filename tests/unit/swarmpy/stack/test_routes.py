@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.service import Service
-from swarmpy.model.template import target_ports
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.template import target_ports
 from swarmpy.parsing.routes import format_route
 from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
 from swarmpy.stack.convert import convert

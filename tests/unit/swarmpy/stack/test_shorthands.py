@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import Resources, RestartPolicy
+from swarmpy.model.spec.service_spec import Resources, RestartPolicy
 from swarmpy.model.states import RestartCondition
 from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.tree import parse

@@ -10,9 +10,8 @@ import msgspec
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import AppProtocol, Transport
-from swarmpy.model.service import Service
-from swarmpy.model.spec import (
+from swarmpy.model.networking.endpoints import AppProtocol, Transport
+from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     EndpointSpec,
     Healthcheck,
@@ -28,6 +27,7 @@ from swarmpy.model.spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import FailureAction, PlacementStrategy, RestartCondition, Runtime, UpdateOrder
+from swarmpy.model.workload.service import Service
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files import limits
 from swarmpy.stack.files.interpolate import interpolate

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Mount
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.load import load

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import LogDriver, Mount
+from swarmpy.model.spec.service_spec import LogDriver, Mount
 from swarmpy.model.states import MountType, NetworkDriver, UpdateOrder
 from swarmpy.stack.convert import ConvertedStack, convert
 from swarmpy.stack.files.load import load

@@ -2,7 +2,7 @@
 
 from zlib import crc32
 
-from swarmpy.model.adoption import PathContents
+from swarmpy.model.deploys.adoption import PathContents
 from swarmpy.worker.adoption import host
 from swarmpy.worker.adoption.host import read_contents
 from tests.support.projects import write_files

@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 from swarmpy.clock import SystemClock
-from swarmpy.model.adoption import Adoption, OldContainer, Takeover
+from swarmpy.model.deploys.adoption import Adoption, OldContainer, Takeover
 from swarmpy.worker.adoption.takeover import ProjectTakeover
 
 RUNNING = {"Running": True, "StartedAt": "2026-01-01T00:00:00Z"}

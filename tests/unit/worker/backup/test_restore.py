@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.backup import BackupPoint
+from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.worker.backup.restore import MIN_FREE_BYTES, restore_files
 from tests.support.clock import FakeClock
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate
 from swarmpy.worker.dataplane.client import DataPlaneClient, DataPlaneEvent
 from swarmpy.worker.dataplane.control import ControlServer
 from swarmpy.worker.dataplane.protocol import (

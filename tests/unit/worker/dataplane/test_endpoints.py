@@ -1,6 +1,6 @@
 from __future__ import annotations
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from tests.support.dataplane import port, service, task
 

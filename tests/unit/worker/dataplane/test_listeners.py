@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterator
 import msgspec
 import pytest
 
-from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint
+from swarmpy.model.networking.endpoints import AppProtocol, ServiceEndpoint
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.listeners import ListenerManager, ListenerSpec, desired_listeners, plan
 from swarmpy.worker.dataplane.proxy.api import ListenKey

@@ -12,7 +12,7 @@ from pathlib import Path
 import dnslib
 import msgspec
 
-from swarmpy.model.endpoints import EndpointsUpdate, HostPort
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort
 from swarmpy.worker.dataplane.plane import DataPlane
 from swarmpy.worker.dataplane.protocol import (
     Applied,

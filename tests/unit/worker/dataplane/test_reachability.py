@@ -6,7 +6,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, HostPort, ServiceEndpoint, TargetPort, backends_for
+from swarmpy.model.networking.endpoints import (
+    Backend,
+    EndpointsUpdate,
+    HostPort,
+    ServiceEndpoint,
+    TargetPort,
+    backends_for,
+)
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from tests.support.name_resolution import neighbour
 

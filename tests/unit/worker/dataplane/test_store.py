@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.store import EMPTY, EndpointStore, SavedDataPlaneState, load
 from tests.support.clock import FakeClock
 from tests.support.dataplane import service, task

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.zone import ServiceNameTarget
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.dataplane.proxy.api import ListenKey

@@ -3,8 +3,8 @@
 import asyncio
 
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.route import EdgeSpec, RouteSpec
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec
 from swarmpy.rpc.convert import to_proto
 from swarmpy.worker.edge.controller import SLOW_START_S, EdgeController
 from swarmpy.worker.edge.plan import Source

@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarmpy.model.endpoints import Backend, HostPort
-from swarmpy.model.route import RouteSpec
+from swarmpy.model.networking.endpoints import Backend, HostPort
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.worker.edge.health import RouteHealthCheck, probe_order
 from swarmpy.worker.edge.maps import RouteTable
 from swarmpy.worker.edge.plan import Source, ready_ports

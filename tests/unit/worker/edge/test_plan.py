@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.endpoints import Backend, HostPort
-from swarmpy.model.route import EdgeSpec, RouteSpec
+from swarmpy.model.networking.endpoints import Backend, HostPort
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec
 from swarmpy.worker.edge.config import MAX_ROUTES, Listener
 from swarmpy.worker.edge.maps import build_table, hex_prefixes
 from swarmpy.worker.edge.plan import (

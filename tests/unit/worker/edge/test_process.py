@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.route import EdgeSpec
+from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.worker.edge.process import HaproxyProcess, Publisher
 from tests.support.ports import free_port
 

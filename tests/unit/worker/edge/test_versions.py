@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarmpy.model.endpoints import Backend
-from swarmpy.model.version_counts import VersionCounts
+from swarmpy.model.networking.endpoints import Backend
+from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.worker.edge.plan import Server
 from swarmpy.worker.edge.runtime_api import ServerStats
 from swarmpy.worker.edge.versions import ResponseCounts, VersionCounter

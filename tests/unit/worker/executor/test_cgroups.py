@@ -9,8 +9,8 @@ import pytest
 
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import SwarmError
-from swarmpy.model.node import Capability
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.cgroups import (
     CgroupHierarchy,

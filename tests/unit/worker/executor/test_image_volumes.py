@@ -9,10 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.image_volumes import add_image_volumes, volume_name
-from swarmpy.model.spec import Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.volume_transfer import replaced_name
+from swarmpy.model.storage.image_volumes import add_image_volumes, volume_name
+from swarmpy.model.storage.volume_transfer import replaced_name
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.image.config import ImageConfig

@@ -9,9 +9,9 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort, Transport
-from swarmpy.model.node import Platform
-from swarmpy.model.spec import Mount, NetworkAttachment, Ulimit
+from swarmpy.model.cluster.node import Platform
+from swarmpy.model.networking.endpoints import HostPort, Transport
+from swarmpy.model.spec.service_spec import Mount, NetworkAttachment, Ulimit
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import (
     ProcessLaunchParams,

@@ -10,7 +10,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.allocator.endpoints import FIRST_DYNAMIC_PORT
-from swarmpy.model.endpoints import HostPort, PublishMode, ServicePort, Transport
+from swarmpy.model.networking.endpoints import HostPort, PublishMode, ServicePort, Transport
 from swarmpy.worker.executor import ports as module
 from swarmpy.worker.executor.ports import BLOCK_SIZE, PORT_RANGE, QUARANTINE_S, PortPool, parse_ephemeral_range
 from tests.support.clock import FakeClock

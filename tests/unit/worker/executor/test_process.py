@@ -11,8 +11,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.worker.executor import process
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.executor.process import MAX_CONCURRENT_PROBES, ProcessExecutor, find_started_process

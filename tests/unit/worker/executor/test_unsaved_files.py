@@ -9,9 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.unsaved_files import UnsavedFiles, with_path
+from swarmpy.model.storage.unsaved_files import UnsavedFiles, with_path
 from swarmpy.worker.executor.container import rescued_volumes
 from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.rescued_volumes import MAX_EXTRA_BYTES, Rescue, choose_expired

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 
-from swarmpy.model.image_volumes import volume_name
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
+from swarmpy.model.spec.swarm_image import DOMAIN
 from swarmpy.model.states import MountType
-from swarmpy.model.swarm_image import DOMAIN
+from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from tests.support.container_tasks import task
 from tests.support.executor_harness import FakeRootfs, node_facts

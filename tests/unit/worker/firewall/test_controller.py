@@ -14,10 +14,17 @@ from types import SimpleNamespace
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServiceEndpoint, ServicePort, TaskHostPorts
-from swarmpy.model.firewall import FirewallSettings, PortRule, route_rules
-from swarmpy.model.mesh import MeshConfig, MeshPeer
-from swarmpy.model.route import EdgeSpec, ProxyProtocolSpec
+from swarmpy.model.cluster.firewall import FirewallSettings, PortRule, route_rules
+from swarmpy.model.networking.endpoints import (
+    EndpointsUpdate,
+    HostPort,
+    NodeAddress,
+    ServiceEndpoint,
+    ServicePort,
+    TaskHostPorts,
+)
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.worker.firewall import host as host_module
 from swarmpy.worker.firewall import other_programs, plan
 from swarmpy.worker.firewall.controller import CHECK_INTERVAL_S, FirewallController

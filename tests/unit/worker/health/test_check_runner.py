@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarmpy.model.check_context import CheckContext
+from swarmpy.model.workload.check_context import CheckContext
 from swarmpy.worker.health.check_runner import CheckRunner
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import ProbeResult

@@ -3,8 +3,8 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import HostPort, Transport
-from swarmpy.model.spec import ContainerSpec, Healthcheck
+from swarmpy.model.networking.endpoints import HostPort, Transport
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck
 from swarmpy.worker.health.checks import (
     HealthCheckConfig,
     HealthCheckKind,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.endpoints import PortHistory, TargetPort, Transport
+from swarmpy.model.networking.endpoints import PortHistory, TargetPort, Transport
 from swarmpy.worker.health.port_wait import (
     DEFAULT_WAIT_S,
     READY_INTERVAL_S,

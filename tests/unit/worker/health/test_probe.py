@@ -4,7 +4,7 @@ import itertools
 
 import pytest
 
-from swarmpy.model.container import HealthState
+from swarmpy.model.spec.container import HealthState
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import HealthCheckStateMachine, ProbeResult
 

@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager, suppress
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort, Transport
+from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probers import probe, probe_http, probe_ports
 from tests.support.ports import free_port

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ContainerSpec, Healthcheck
+from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck
 from swarmpy.worker.image.commit_config import CommitSettings, build_commit_config
 
 BASE = {

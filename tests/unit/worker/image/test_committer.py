@@ -9,7 +9,7 @@ from typing import cast
 
 import msgspec
 
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.registry.manifests import OCI_MANIFEST, Descriptor, Manifest
 from swarmpy.registry.platforms import Platform
 from swarmpy.worker.containerd.client import ContainerdConnection

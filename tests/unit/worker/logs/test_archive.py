@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.logs.search import LoggedTask, LogSelector
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.worker.logs.archive import RECORD, LogArchive

@@ -6,7 +6,7 @@ import threading
 from pathlib import Path
 
 from scripts.cluster import until
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.buffer import MAX_BUFFERED_BYTES, MAX_SHARED_BYTES, LogWriteThread
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore, TaskLog

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.follow import LogRange, read_log
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.model.logs.search import LogContext
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs import subscriptions as module
 from swarmpy.worker.logs.follow import MAX_BATCH_BYTES, LogRange, split_batches
 from swarmpy.worker.logs.format import LogLine, Stream

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.hostname import NodeHostname
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.daemon.container_permissions import RECORD, write_record
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.worker.machine.permissions import check_permitted, read_permissions
 
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.node import RELEASE_MARKERS, Capability
+from swarmpy.model.cluster.node import RELEASE_MARKERS, Capability
 from swarmpy.worker.machine.resources import (
     capability_bits,
     detect_machine,

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.network import Network, NetworkSpec
+from swarmpy.model.networking.network import Network, NetworkSpec
 from swarmpy.worker.standalone.local.store import LocalNetworks
 from swarmpy.worker.standalone.record import ContainerRecordStore
 from swarmpy.worker.task.journal import FileJournal

@@ -1,7 +1,7 @@
 import asyncio
 from types import SimpleNamespace
 
-from swarmpy.model.node import NodeDescription
+from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.worker.membership.description import NodeDescriber
 from tests.support.clock import FakeClock, settle
 

@@ -14,8 +14,8 @@ import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.clock import SystemClock
-from swarmpy.model.network_keys import KeyRing
-from swarmpy.model.node import Capability, NodeDescription
+from swarmpy.model.cluster.node import Capability, NodeDescription
+from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.security.identity import Identity

@@ -14,8 +14,8 @@ import pytest
 from swarmpy.addresses import Address
 from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.seed import SEED_FILE
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security import identity as identities
 from swarmpy.security.identity import Identity

@@ -14,7 +14,14 @@ import pytest
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.recovery import ORDER_FILE, REPORT_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
+from swarmpy.model.cluster.recovery import (
+    ORDER_FILE,
+    REPORT_FILE,
+    STATE_FILE,
+    RecoveryKind,
+    RecoveryOrder,
+    RecoveryReport,
+)
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.manager_process import ManagerProcess
 from swarmpy.worker.membership.recovery import ClusterRecovery

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.cluster import ClusterSpec
+from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security.identity import Identity
 from swarmpy.worker.membership.new_cluster import create_cluster_state

@@ -21,7 +21,7 @@ from swarmpy.manager.ca.servicer import CAServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.model.node import NodeSecurity
+from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.server import AuthAndErrorInterceptor
 from swarmpy.rpc.tls import live_server_credentials

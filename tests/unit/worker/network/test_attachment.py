@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.worker.network.attachment import ResolvConf, parse_resolv_conf, task_resolv_conf
 
 TEXT = """

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate, HostPort, NodeAddress, TaskHostPorts
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, NodeAddress, TaskHostPorts
+from swarmpy.model.networking.network import NetworkRow
 from swarmpy.worker.network.view import NetworkView
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig, plan_rewiring, with_ipv6_choices
 

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, ServiceNetwork
-from swarmpy.model.endpoints import Neighbour as NeighbourRow
-from swarmpy.model.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, NodeAddress, ServiceEndpoint, ServiceNetwork
+from swarmpy.model.networking.endpoints import Neighbour as NeighbourRow
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.worker.network.kernel_sync import BATCH_DELAY_FACTOR, RETRY_DELAY_S, KernelNetworkSync
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.nft.vip import Vip

@@ -6,8 +6,8 @@ import contextlib
 import pytest
 
 from swarmpy.errors import precondition
-from swarmpy.model.endpoints import EndpointsUpdate, HostPort, Neighbour, NodeAddress, TaskHostPorts
-from swarmpy.model.network import NetworkAddress
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, Neighbour, NodeAddress, TaskHostPorts
+from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.worker.network.lost_tasks import MAX_RETRANSMIT_WAIT_S, ROUND_S, SUSPECT_FOR_S, LostTaskMonitor
 from swarmpy.worker.network.task_liveness import TcpProbeResult
 from swarmpy.worker.network.view import NetworkView, TaskAddress

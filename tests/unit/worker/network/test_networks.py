@@ -14,8 +14,8 @@ import pytest
 
 from swarmpy.daemon.node_file import NAME
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.network import NetworkRow
 from swarmpy.worker.network import host_network
 from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S
 from swarmpy.worker.network.link.paths import VXLAN_PORT, NodeNetworkConfig, load_vxlan_port

@@ -9,7 +9,7 @@ from contextlib import asynccontextmanager
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     AppProtocol,
     Backend,
     EndpointsUpdate,

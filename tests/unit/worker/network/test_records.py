@@ -6,7 +6,7 @@ from pathlib import Path
 
 import msgspec
 
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.network import NetworkRow
 from swarmpy.worker.network.port_publisher import DnatRoute
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
 from swarmpy.worker.network.task_liveness import PortAddress

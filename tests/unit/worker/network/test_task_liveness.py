@@ -11,7 +11,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 from swarmpy.clock import SystemClock
-from swarmpy.model.endpoints import Transport
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.worker.network.task_liveness import (
     FIRST_RETRY_S,
     HOSTS_PER_SECOND,

@@ -7,7 +7,7 @@ from ipaddress import IPv4Address, IPv4Interface
 
 import msgspec
 
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     Backend,
     EndpointsUpdate,
     HostPort,
@@ -17,7 +17,7 @@ from swarmpy.model.endpoints import (
     TargetPort,
     TaskHostPorts,
 )
-from swarmpy.model.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.worker.network.link.forwarding import Neighbour as ForwardingEntry
 from swarmpy.worker.network.nft.vip import Vip, VipPort
 from swarmpy.worker.network.view import NetworkView

@@ -7,9 +7,9 @@ import pytest
 
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.network import NetworkRow
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import NetworkAttachment, PortSpec
+from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.spec.service_spec import NetworkAttachment, PortSpec
+from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.network.wiring import ALTERNATE_DNS_PORT, DNS_PORT, plan_rewiring, plan_wiring
 from tests.support.dispatcher import service_version

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from swarmpy.model.spec import ContainerSpec
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.worker.oci.command import INIT_TARGET, build_argv, build_env, resolve_command
 from tests.support.oci import ImageValues
 

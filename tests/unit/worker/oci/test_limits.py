@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from swarmpy.model.container import HostConfig
-from swarmpy.model.spec import Resources, TaskSpec
+from swarmpy.model.spec.container import HostConfig
+from swarmpy.model.spec.service_spec import Resources, TaskSpec
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
 from swarmpy.worker.oci.limits import build_resources
 

@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.worker.oci.command import build_env
 from swarmpy.worker.oci.inputs import BindMountSpec, Device, NodeContainerFeatures, OciSpecInputs, TmpfsMountSpec
 from swarmpy.worker.oci.spec import build_exec_process, build_spec

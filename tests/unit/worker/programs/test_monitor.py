@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from swarmpy.model.host_programs import ProgramFault
+from swarmpy.model.cluster.host_programs import ProgramFault
 from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.programs import installed, packages

@@ -6,8 +6,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
 
-from swarmpy.model.container import HostConfig
-from swarmpy.model.spec import ContainerSpec, Resources, TaskSpec
+from swarmpy.model.spec.container import HostConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, Resources, TaskSpec
 from swarmpy.reasons import Reason
 from swarmpy.worker.reserve.guard import RELEASE_TIMEOUT_S, RETRY_DELAY_S, ReserveGuard, keep_reserve
 from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S

@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.secret_variables import variable_reference
-from swarmpy.model.spec import FileReference
+from swarmpy.model.spec.secret_variables import variable_reference
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.secrets import store
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles

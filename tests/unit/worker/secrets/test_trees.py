@@ -7,8 +7,8 @@ import pytest
 
 from swarmpy.archive.file_tree import TreeEntry, pack_tree
 from swarmpy.errors import SwarmError
-from swarmpy.model.payloads import READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
-from swarmpy.model.spec import ContainerSpec, FileReference, Mount
+from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Mount
 from swarmpy.model.validate.container import check_files
 from swarmpy.worker.executor.container.mount_points import create_mount_points
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec

@@ -8,8 +8,8 @@ from dataclasses import dataclass, field
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import ENCODER, EndpointsUpdate, Transport
-from swarmpy.model.node import UnservedPort
+from swarmpy.model.cluster.node import UnservedPort
+from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate, Transport
 from swarmpy.worker.dataplane.protocol import Applied, PortCleared, PortProblem
 from swarmpy.worker.network.task_liveness import PortAddress
 from swarmpy.worker.session import endpoints

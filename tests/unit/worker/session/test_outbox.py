@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.subscriptions import LogChunk
 from swarmpy.worker.session.outbox import MAX_QUEUED_CHUNKS, Outbox

@@ -14,10 +14,10 @@ import pytest
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.api.v1 import containers_pb2 as pb
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import ContainerStatus, HealthState, RestartKind, RestartRule
-from swarmpy.model.local_restart import LocalRestartPolicy
-from swarmpy.model.spec import Mount, RestartPolicy
+from swarmpy.model.spec.container import ContainerStatus, HealthState, RestartKind, RestartRule
+from swarmpy.model.spec.service_spec import Mount, RestartPolicy
 from swarmpy.model.states import MountType, Runtime
+from swarmpy.model.workload.local_restart import LocalRestartPolicy
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.health.checks import TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult

@@ -15,7 +15,7 @@ import grpc.aio
 from swarmpy.api.v1 import attachments_pb2 as pb
 from swarmpy.api.v1 import attachments_pb2_grpc
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.attachment import ContainerAttachment
+from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.rpc.server import AuthAndErrorInterceptor
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.standalone.attachment_client import GrpcAttachmentClient

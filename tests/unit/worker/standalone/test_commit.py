@@ -11,7 +11,7 @@ import pytest
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.standalone import exec_process, lifecycle
 from swarmpy.worker.standalone.commit import paused
 from swarmpy.worker.standalone.recovery import recover_execs_and_pauses

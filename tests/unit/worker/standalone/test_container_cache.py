@@ -7,7 +7,7 @@ from pathlib import Path
 
 import msgspec
 
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.standalone.container_cache import ContainerListCache, read_details

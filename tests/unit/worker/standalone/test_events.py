@@ -8,12 +8,12 @@ from itertools import pairwise
 import msgspec
 
 from swarmpy.event_bus import EventBus
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.network import NetworkRow
-from swarmpy.model.spec import ContainerSpec, Mount, NetworkAttachment, TaskSpec
+from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher
 from swarmpy.worker.standalone.events import record_change_events, task_change_events

@@ -10,17 +10,17 @@ import pytest
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import (
+from swarmpy.model.networking.endpoints import HostPort, Transport
+from swarmpy.model.spec.container import (
     ContainerConfig,
     ContainerStatus,
     PortBinding,
     RestartKind,
     RestartRule,
 )
-from swarmpy.model.endpoints import HostPort, Transport
-from swarmpy.model.spec import ContainerSpec, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.standalone import lifecycle, names
 from swarmpy.worker.standalone.lifecycle import backoff_s, should_restart, should_start_with_node

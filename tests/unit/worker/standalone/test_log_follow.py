@@ -7,9 +7,9 @@ import os
 from pathlib import Path
 
 from swarmpy.api.v1 import containers_pb2 as pb
-from swarmpy.model.container import RestartKind, RestartRule
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.container import RestartKind, RestartRule
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import StartedProcess
 from swarmpy.worker.logs.format import Stream

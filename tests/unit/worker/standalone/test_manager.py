@@ -10,9 +10,9 @@ import pytest
 
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.container import RestartKind, RestartRule
+from swarmpy.model.spec.container import RestartKind, RestartRule
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.standalone import lifecycle
 from swarmpy.worker.standalone.record import ContainerRecord
 from swarmpy.worker.task.journal import TaskRecord

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.worker.standalone.record import ContainerRecord
 from tests.support.api import expect_error
 from tests.support.attachments import addresses_by_network, attachment_harness

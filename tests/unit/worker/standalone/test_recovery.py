@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster.simulated_worker import MemoryJournal
-from swarmpy.model.container import RestartKind, RestartRule
+from swarmpy.model.spec.container import RestartKind, RestartRule
 from swarmpy.worker.standalone import lifecycle
 from swarmpy.worker.standalone.node_shutdown import stop_containers
 from swarmpy.worker.standalone.recovery import has_node_restarted, save_boot_marker

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 
 from swarmpy.event_bus import EventBus
-from swarmpy.model.container import Container, ContainerConfig, ContainerState
-from swarmpy.model.event import NodeEvent
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.reports.event import NodeEvent
+from swarmpy.model.spec.container import Container, ContainerConfig, ContainerState
+from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.worker.standalone.service_containers import wait_for_exit
 from tests.support.clock import FakeClock, settle
 

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.store import LogStore

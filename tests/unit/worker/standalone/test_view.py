@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-from swarmpy.model.container import (
+from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.spec.container import (
     ContainerConfig,
     ContainerNetwork,
     ContainerState,
     ContainerStatus,
     HealthState,
 )
-from swarmpy.model.network import NetworkRow
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import STACK_LABEL, ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.image.config import ImageConfig

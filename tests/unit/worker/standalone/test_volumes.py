@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import Container, ContainerConfig, HostConfig, InheritedConfig
-from swarmpy.model.spec import ContainerSpec, Mount, TaskSpec
+from swarmpy.model.spec.container import Container, ContainerConfig, HostConfig, InheritedConfig
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, TaskSpec
 from swarmpy.model.states import MountType
 from swarmpy.worker.executor.container.mounts import named_mounts
 from swarmpy.worker.standalone.record import ContainerRecord

@@ -5,7 +5,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from swarmpy.model.check_context import CheckContext
+from swarmpy.model.workload.check_context import CheckContext
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult
 from tests.unit.worker.task.test_runner import assignment, runner_harness

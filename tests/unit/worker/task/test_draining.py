@@ -7,9 +7,9 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 
 import pytest
 
-from swarmpy.model.network import NetworkRow
+from swarmpy.model.networking.network import NetworkRow
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.task.draining import POLL_INTERVAL_S, REQUIRED_IDLE_POLLS, ConnectionDrainTracker
 from swarmpy.worker.task.tracked_task import TrackedTask

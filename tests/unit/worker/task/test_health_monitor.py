@@ -8,10 +8,10 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import HealthState
-from swarmpy.model.endpoints import HostPort, PortHistory, TargetPort
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, TargetPort
+from swarmpy.model.spec.container import HealthState
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import MAX_STATUS_TEXT_LENGTH, TaskStatus
+from swarmpy.model.workload.task import MAX_STATUS_TEXT_LENGTH, TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import StartedProcess
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks

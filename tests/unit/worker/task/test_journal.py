@@ -6,10 +6,10 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.service import RegistryAuth
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.service import RegistryAuth
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.task.journal import FileJournal, TaskRecord
 from tests.support.dispatcher import service_version

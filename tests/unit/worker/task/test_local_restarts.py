@@ -11,9 +11,9 @@ import pytest
 
 from swarmpy.daemon.state import TASKS_STOPPED
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
-from swarmpy.model.spec import RestartPolicy
+from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.workload.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.protocol import ExistingTaskProcess, StartedProcess, TaskExitResult

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from tests.support.clock import settle
 from tests.unit.worker.task.test_runner import FOUND, PORTS, RunnerHarness, assignment, record, runner_harness

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.node import Platform
-from swarmpy.model.spec import Resources
+from swarmpy.model.cluster.node import Platform
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, AssignmentChanges

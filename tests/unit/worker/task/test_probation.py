@@ -7,7 +7,7 @@ from dataclasses import replace
 import msgspec
 import pytest
 
-from swarmpy.model.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, RedirectScope, SmokeTest, TargetPort
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import MAX_STATUS_TEXT_LENGTH, TaskStatus
+from swarmpy.model.workload.task import MAX_STATUS_TEXT_LENGTH, TaskStatus
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.task.reports import MAX_BATCH_BYTES, TRANSIENT_DELAY_S, TaskStatusOutbox
 from tests.support.clock import FakeClock

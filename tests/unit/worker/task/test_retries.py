@@ -11,7 +11,7 @@ from structlog.testing import capture_logs
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.task.journal import TaskRecord

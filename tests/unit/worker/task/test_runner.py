@@ -15,10 +15,10 @@ import pytest
 
 from scripts.cluster.simulated_worker import MemoryJournal
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.spec import Mount
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import TaskStatus
+from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers

@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.health_policy import MAX_UNATTENDED_S, HealthPolicy
 from swarmpy.model.states import HealthAction, TaskState
+from swarmpy.model.workload.health_policy import MAX_UNATTENDED_S, HealthPolicy
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks
 from swarmpy.worker.health.probe import ProbeResult, not_run_result
 from tests.unit.worker.task.test_local_restarts import lose_managers, restartable, saved, starts

@@ -27,7 +27,7 @@ from swarmpy.client.upgrades import NodeReleases
 from swarmpy.daemon.client import socket_path
 from swarmpy.daemon.installation import WATCHDOG_MODULE, Installation
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.upgrade import UpgradeArchive
+from swarmpy.model.cluster.upgrade import UpgradeArchive
 from swarmpy.rpc.dial import SERVER, unix_channel
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.worker.upgrade.servicer import NodeReleasesServicer

@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.labels import PruneFilter
-from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.spec.labels import PruneFilter
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import ANONYMOUS
+from swarmpy.model.storage.volume import ANONYMOUS
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.volume.store import anonymous_name
 from tests.support.container_tasks import task

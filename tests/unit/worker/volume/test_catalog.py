@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.labels import PruneFilter
-from swarmpy.model.spec import STACK_LABEL, Mount
+from swarmpy.model.spec.labels import PruneFilter
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.volume import OWNER_LABEL
+from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.worker.containerd.types import Container
 from swarmpy.worker.volume.store import Volume, anonymous_name
 from tests.support.container_tasks import task

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume_transfer import replaced_name, staging_name
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.volume_transfer import replaced_name, staging_name
 from swarmpy.worker.containerd.task_list import SHIM_TIMEOUT_S
 from swarmpy.worker.volume import directory_lock
 from swarmpy.worker.volume.directory_lock import exclusive_directory

@@ -14,7 +14,8 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.docker_json.container import container_document
 from swarmpy.docker_json.filters import matches_name
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import (
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.container import (
     Container,
     ContainerConfig,
     HostConfig,
@@ -22,8 +23,7 @@ from swarmpy.model.container import (
     RestartKind,
     RestartRule,
 )
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.parsing.bindings import parse_binding, parse_restart
 from swarmpy.parsing.detach_keys import DEFAULT_DETACH_KEYS, DetachKeyDetector, parse_detach_keys

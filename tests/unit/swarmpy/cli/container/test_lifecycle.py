@@ -12,9 +12,9 @@ from swarmpy.cli.container.lifecycle import remove_stopped
 from swarmpy.cli.session import Session
 from swarmpy.client import Client
 from swarmpy.errors import not_found, precondition
-from swarmpy.model.container import Container, ContainerConfig
-from swarmpy.model.labels import PruneFilter
-from swarmpy.model.spec import ContainerSpec, TaskSpec
+from swarmpy.model.spec.container import Container, ContainerConfig
+from swarmpy.model.spec.labels import PruneFilter
+from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 
 
 class Containers:

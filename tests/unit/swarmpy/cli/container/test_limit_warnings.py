@@ -5,9 +5,9 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from swarmpy.cli.container.limit_warnings import warn_of_ignored_limits
-from swarmpy.model.container import ContainerConfig, HostConfig
-from swarmpy.model.results import NodeInfo
-from swarmpy.model.spec import TaskSpec
+from swarmpy.model.reports.results import NodeInfo
+from swarmpy.model.spec.container import ContainerConfig, HostConfig
+from swarmpy.model.spec.service_spec import TaskSpec
 
 
 async def test_only_requested_limits_that_the_node_lacks_cause_a_warning() -> None:

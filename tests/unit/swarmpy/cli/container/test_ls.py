@@ -11,9 +11,9 @@ from swarmpy.docker_json.filters import (
     matches_container,
 )
 from swarmpy.errors import SwarmError
-from swarmpy.model.container import Container, ContainerConfig, PortBinding
-from swarmpy.model.endpoints import Transport
-from swarmpy.model.spec import ContainerSpec, Mount, TaskSpec
+from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.spec.container import Container, ContainerConfig, PortBinding
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount, TaskSpec
 from swarmpy.model.states import MountType
 
 BOX = Container(

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.cli.image.ls import image_rows
-from swarmpy.model.image import LocalImage
+from swarmpy.model.spec.image import LocalImage
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from swarmpy.cli.node.ping import MAX_EXPLANATIONS, MAX_ROWS, show_results
 from swarmpy.cli.session import Session
-from swarmpy.model.ping import PingResult
+from swarmpy.model.networking.ping import PingResult
 
 
 def pair(source: int, target: int, *, is_broken: bool = False) -> PingResult:

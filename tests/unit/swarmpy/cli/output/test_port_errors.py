@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from swarmpy.deploy.rollout.port_errors import port_errors_by_node
-from swarmpy.model.endpoints import PublishMode, ServicePort, Transport
-from swarmpy.model.node import Node, NodeSpec, UnservedPort
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.cluster.node import Node, NodeSpec, UnservedPort
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeState
+from swarmpy.model.workload.service import Endpoint, Service
 
 TAKEN = "port 8080 on 10.0.0.1 is used by another program (tcp)"
 

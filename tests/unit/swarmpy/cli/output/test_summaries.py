@@ -16,11 +16,11 @@ from swarmpy.cli.output.summaries import (
 from swarmpy.cli.output.tasks import format_current_state
 from swarmpy.client.service_results import ServiceStatus
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.model.endpoints import AppProtocol, HostPort, PublishMode, ServicePort, Transport
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import ContainerSpec, Placement, ServiceSpec, TaskSpec
+from swarmpy.model.networking.endpoints import AppProtocol, HostPort, PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import ContainerSpec, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import Endpoint, Service
+from swarmpy.model.workload.task import Task
 
 IMAGE = TaskSpec(container=ContainerSpec(image="nginx:1"))
 PROCESS = TaskSpec(runtime=Runtime.PROCESS, container=ContainerSpec(command=("sh", "-c"), args=("sleep 1; " * 9,)))

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import TargetPort
-from swarmpy.model.hook import HookRun, HookState
-from swarmpy.model.service import SourceRevision, VersionOrigin
+from swarmpy.model.networking.endpoints import TargetPort
 from swarmpy.model.states import TaskState
-from swarmpy.model.verdict import VerdictState, VersionVerdict
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.service import SourceRevision, VersionOrigin
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.reasons import Reason
 from tests.support.control import NOW, by_name, complete, roll_back, run_all
 

@@ -8,13 +8,21 @@ from msgspec.structs import replace
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.deploy.rollout.notices import MAX_NOTICES, NoticeTracker
 from swarmpy.deploy.rollout.status import describe_availability, describe_progress
-from swarmpy.model.endpoints import HostPort, ServicePort, TargetPort, Transport
-from swarmpy.model.route import EdgeSpec, RouteSpec, TlsMode
-from swarmpy.model.service import Service
-from swarmpy.model.spec import STACK_LABEL, EndpointSpec, PortSpec, RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.networking.endpoints import HostPort, ServicePort, TargetPort, Transport
+from swarmpy.model.networking.route import EdgeSpec, RouteSpec, TlsMode
+from swarmpy.model.reports.urls import port_url, route_url
+from swarmpy.model.spec.service_spec import (
+    STACK_LABEL,
+    EndpointSpec,
+    PortSpec,
+    RestartPolicy,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.model.states import RestartCondition, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.urls import port_url, route_url
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 
 SPEC = ServiceSpec(name="web", mode=ServiceMode(replicas=2), endpoint=EndpointSpec(ports=(PortSpec(80, 8080),)))

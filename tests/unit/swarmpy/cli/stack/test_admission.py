@@ -13,11 +13,11 @@ from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolv
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.config import ConfigSpec
-from swarmpy.model.network import NetworkSpec
-from swarmpy.model.node import Node
-from swarmpy.model.spec import FileReference
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
+from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.stack.configs_secrets import load_data
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.load import load

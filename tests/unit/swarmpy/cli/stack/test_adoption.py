@@ -14,13 +14,13 @@ from swarmpy.deploy.adoption.start import FirstStep, check_still_stopped, choose
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.scheduler.data_locality import start_nodes
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
-from swarmpy.model import adoption as model
-from swarmpy.model.adoption import ComposeMount, DockerObject, DockerVolume, NodeSurvey, PathContents, Survey
-from swarmpy.model.engines import DATABASE_LABEL
-from swarmpy.model.node import Capability, Node, NodeDescription, NodeSpec
-from swarmpy.model.service import Service
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.deploys.adoption import ComposeMount, DockerObject, DockerVolume, NodeSurvey, PathContents, Survey
 from swarmpy.model.states import TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.task import Task
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.load import load
 from tests.support.projects import write_files

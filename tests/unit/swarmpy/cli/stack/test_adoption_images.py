@@ -7,8 +7,8 @@ import pytest
 from swarmpy.deploy.adoption import adopted_specs
 from swarmpy.deploy.adoption.images import ImageProvider
 from swarmpy.errors import Code, SwarmError, invalid, not_found
-from swarmpy.model import adoption as model
-from swarmpy.model.swarm_image import SwarmImage, repository
+from swarmpy.model.deploys import adoption as model
+from swarmpy.model.spec.swarm_image import SwarmImage, repository
 from swarmpy.stack.builds import ComposeBuild, StackImage
 from tests.unit.swarmpy.cli.stack.test_adoption import container, plan, services
 

@@ -8,10 +8,10 @@ from msgspec.structs import replace
 
 from swarmpy.deploy.adoption.peers import NetworkPeers
 from swarmpy.deploy.request import MigrationOptions
-from swarmpy.model.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
-from swarmpy.model.cluster import ClusterSpec
-from swarmpy.model.node import Capability
-from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.deploys.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
+from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.stack.convert import convert
 from swarmpy.stack.docker_addresses import stale_address_warnings
 from swarmpy.stack.files.load import load

@@ -6,7 +6,7 @@ import pytest
 
 from swarmpy.deploy.batches import MAX_BYTES, MAX_CALLS, call_for_each
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.model.secret import SecretSpec
+from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from swarmpy.deploy.image_resolver import ServiceImageResolver, with_image
 from swarmpy.deploy.images import StackImages
 from swarmpy.manager.store.tables import CLUSTERS, NODES
-from swarmpy.model.node import VOLUME_DRIVER_PREFIX, Capability, Node, NodeDescription
+from swarmpy.model.cluster.node import VOLUME_DRIVER_PREFIX, Capability, Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState
 from tests.support.builders import commit_all
 from tests.support.store import put

@@ -24,14 +24,14 @@ from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.node import Node, NodeDescription, NodeSpec
-from swarmpy.model.payloads import archives, writable_archives
-from swarmpy.model.secret import SecretSpec
-from swarmpy.model.service import ServiceVersion
-from swarmpy.model.spec import STACK_LABEL
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
+from swarmpy.model.spec.payloads import archives, writable_archives
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.task import Task
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.shipping import uploads
 from swarmpy.spec_diff.diff import replaces_tasks

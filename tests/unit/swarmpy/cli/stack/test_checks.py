@@ -12,9 +12,9 @@ from swarmpy.deploy.image_resolver import ServiceImageResolver
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
-from swarmpy.model.access import Grant, Role
-from swarmpy.model.node import Capability, Node, NodeDescription
-from swarmpy.model.spec import Resources
+from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription
+from swarmpy.model.spec.service_spec import Resources
 from tests.support.store import put
 
 OTHER = """\

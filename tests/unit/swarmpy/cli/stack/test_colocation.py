@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model import features
-from swarmpy.model.node import Capability
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults
 
 DEPLOY = "swarmpy stack deploy -d --resolve-image never -c - s"

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model import features
-from swarmpy.model.image_volumes import for_one_replica, with_image_volumes
 from swarmpy.model.states import Defaults, RestartCondition
+from swarmpy.model.storage.image_volumes import for_one_replica, with_image_volumes
 
 OPTIONS = "-c - s"
 DATA = "/var/lib/db/data"

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES
-from swarmpy.model.image_volumes import volume_name
 from swarmpy.model.states import Defaults
+from swarmpy.model.storage.image_volumes import volume_name
 from tests.support.store import put
 
 HOME, OLD = "/var/lib/postgresql", "/var/lib/postgresql/data"

@@ -13,9 +13,9 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.manager.alerts.unsaved_files import unsaved_databases
 from swarmpy.manager.api import servicer
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.model.node import Node
-from swarmpy.model.stats_report import StatsReport
-from swarmpy.model.unsaved_files import UnsavedFiles
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.stack.plan import DeployAction, DeployStep
 from tests.support.store import put
 

@@ -7,10 +7,10 @@ from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.node import Capability
-from swarmpy.model.shared_volumes import GROUP_LABEL, START_NODES_LABEL
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.unit.swarmpy.cli.stack import test_bind_mounts
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import DEPLOY, PLAN

@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from swarmpy.deploy import kept_images
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.model import features
-from swarmpy.model.issues import ClusterIssue
-from swarmpy.model.node import Platform
+from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Defaults
 from swarmpy.registry.reference import parse_reference
 from tests.unit.swarmpy.cli.stack.test_compose_defaults import set_defaults

@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import STACK_LABEL
-from swarmpy.model.volume import LocalVolume
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.volume import LocalVolume
 from swarmpy.stack.convert import convert
 from swarmpy.stack.files.load import load
 from swarmpy.stack.volume_switch import check_no_switch

@@ -8,12 +8,12 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.store.tables import ADOPTIONS, CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.adoption import AdoptedPath, Adoption, NodeSurvey, ProjectSummary
-from swarmpy.model.mounts import local_mounts
-from swarmpy.model.node import Capability
-from swarmpy.model.shared_volumes import START_NODES_LABEL
+from swarmpy.model.cluster.node import Capability
+from swarmpy.model.deploys.adoption import AdoptedPath, Adoption, NodeSurvey, ProjectSummary
+from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState
-from swarmpy.model.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.shipping.project_volumes import project_volume_name
 from tests.support.builders import commit_all
 from tests.support.projects import write_files

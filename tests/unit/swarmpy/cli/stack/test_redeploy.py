@@ -6,8 +6,8 @@ import msgspec
 import pytest
 
 from swarmpy.manager.store.tables import SERVICES
-from swarmpy.model.service import UpdateStatus
 from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.workload.service import UpdateStatus
 
 DEPLOY = "swarmpy stack deploy --resolve-image never -c - s"
 PLAN = "swarmpy stack plan --resolve-image never -c - s"

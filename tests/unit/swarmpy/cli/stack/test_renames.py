@@ -8,11 +8,11 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.model.mounts import writable_mounts
-from swarmpy.model.node import Node, NodeDescription
+from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState, TaskState
-from swarmpy.model.task import Task
-from swarmpy.model.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.support.users import grant
 

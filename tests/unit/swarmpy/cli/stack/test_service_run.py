@@ -3,7 +3,7 @@
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.access import Grant, Role
+from swarmpy.model.access.users import Grant, Role
 
 STACK = """\
 services:

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from swarmpy.manager.store.tables import VOLUME_CLAIMS
-from swarmpy.model.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim
 from tests.support.store import put
 
 VARIABLES = """\

@@ -1,8 +1,8 @@
 """The volumes that `stack rm --volumes` spares."""
 
 from swarmpy.cli.stack.volumes import users_in_other_stacks
-from swarmpy.model.service import Service
-from tests.unit.swarmpy.model.test_autoscaling import spec_from
+from swarmpy.model.workload.service import Service
+from tests.unit.swarmpy.model.spec.test_autoscaling import spec_from
 
 
 def test_a_stopped_service_of_another_stack_keeps_its_volume():

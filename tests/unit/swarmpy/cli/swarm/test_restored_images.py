@@ -9,10 +9,10 @@ import pytest
 
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.restored_images import wait_for_images
-from swarmpy.model.cluster import Cluster
-from swarmpy.model.node import Node
+from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.spec.swarm_image import SwarmImage, SwarmImageStatus
 from swarmpy.model.states import NodeState
-from swarmpy.model.swarm_image import SwarmImage, SwarmImageStatus
 
 
 def status(version, *, ready=(), users=("web",), earlier=(), holders=("old",), **fields):

@@ -8,9 +8,9 @@ from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
-from swarmpy.model.protection_changes import OptOut
+from swarmpy.model.deploys.protection_changes import OptOut
 from swarmpy.model.states import Defaults, TaskState
-from swarmpy.model.task import Task
+from swarmpy.model.workload.task import Task
 from tests.support.cluster import finalize_upgrade
 from tests.support.store import put
 from tests.unit.swarmpy.cli.stack import test_bind_mounts

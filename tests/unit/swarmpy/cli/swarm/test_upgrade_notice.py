@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from swarmpy.cli.swarm.upgrade_notice import reset_connections
-from swarmpy.model.endpoints import AppProtocol, PublishMode, ServicePort, Transport
-from swarmpy.model.service import Endpoint, Service
-from swarmpy.model.spec import ServiceSpec
+from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort, Transport
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import Endpoint, Service
 
 PORTS = (
     ServicePort(1, 80, app_protocol=AppProtocol.HTTP),

@@ -7,7 +7,7 @@ import pytest
 from swarmpy import template
 from swarmpy.cli.output.filters import parse_filters
 from swarmpy.docker_json.events import FILTERS, matches_filters, node_event
-from swarmpy.model.event import NodeEvent
+from swarmpy.model.reports.event import NodeEvent
 
 WELL = NodeEvent(
     "container", "health_status: healthy", "box1", attributes={"name": "box", "image": "web:1", "tier": "a"}

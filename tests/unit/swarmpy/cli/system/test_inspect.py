@@ -10,9 +10,18 @@ import pytest
 from swarmpy.cli.service.pretty import format_service
 from swarmpy.client.service_results import ListedService, ServiceStatus
 from swarmpy.docker_json.service import service_document
-from swarmpy.model.service import Service
-from swarmpy.model.spec import ContainerSpec, Healthcheck, Isolation, LogDriver, Mount, ServiceSpec, TaskSpec, Ulimit
+from swarmpy.model.spec.service_spec import (
+    ContainerSpec,
+    Healthcheck,
+    Isolation,
+    LogDriver,
+    Mount,
+    ServiceSpec,
+    TaskSpec,
+    Ulimit,
+)
 from swarmpy.model.states import MountType
+from swarmpy.model.workload.service import Service
 
 NOT_SUPPORTED: Final = {"configs", "secrets"}
 SAMPLES: Final[dict[str, Any]] = {

@@ -14,7 +14,7 @@ from swarmpy.model.logs.receivers import (
     parse_loki_url,
     parse_syslog_address,
 )
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 
 GELF = {"gelf-address": "udp://graylog:12201"}
 LOKI = {"loki-url": "https://me:secret@loki/loki/api/v1/push"}

@@ -3,7 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.scope import make_view
 from swarmpy.worker.dataplane.dns.view import DnsMissReason, HostDnsView
 from tests.support.dataplane import port, task

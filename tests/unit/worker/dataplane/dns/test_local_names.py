@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.local_names import LocalNetworkNameIndex
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.scope import make_view

@@ -5,7 +5,7 @@ from collections import Counter
 import dnslib
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.view import HostDnsView
 from swarmpy.worker.dataplane.dns.zone import Zone

@@ -7,7 +7,7 @@ from pathlib import Path
 import dnslib
 import pytest
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
+from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.view import HostDnsView
 from swarmpy.worker.dataplane.dns.zone import Zone

@@ -6,7 +6,7 @@ import dnslib
 import msgspec
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.worker.dataplane.dns.scope import make_view
 from swarmpy.worker.dataplane.dns.view import DnsMissReason
 from swarmpy.worker.dataplane.dns.zone import ResolvedName

@@ -14,7 +14,7 @@ import dnslib
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import EndpointsUpdate, ServiceEndpoint
+from swarmpy.model.networking.endpoints import EndpointsUpdate, ServiceEndpoint
 from swarmpy.worker.dataplane.dns.forwarder import Forwarder, ForwardTimeouts
 from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers
 from swarmpy.worker.dataplane.dns.task_manager import CHECK_INTERVAL_S, TaskDnsManager

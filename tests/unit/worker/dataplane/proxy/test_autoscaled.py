@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import (
+from swarmpy.model.networking.endpoints import (
     WAKE_TIMEOUT_S,
     AppProtocol,
     Backend,

@@ -6,7 +6,7 @@ import socket
 
 import pytest
 
-from swarmpy.model.endpoints import Backend, HostPort, Transport
+from swarmpy.model.networking.endpoints import Backend, HostPort, Transport
 from swarmpy.worker.dataplane.proxy.pool import PooledBackend, backend_address
 from tests.support.ports import free_port
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol
+from swarmpy.model.networking.endpoints import AppProtocol
 from tests.support.balancer import BalancerRig, Handler, close_connection, reset, rig
 from tests.support.clock import run_iterations, settle
 from tests.support.http_peers import ok, scripted_backend

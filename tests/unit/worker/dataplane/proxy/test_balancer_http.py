@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol, ServiceEndpoint, ServicePort
+from swarmpy.model.networking.endpoints import AppProtocol, ServiceEndpoint, ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
 from tests.support.balancer import SERVICE, TARGET, backend, rig
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend

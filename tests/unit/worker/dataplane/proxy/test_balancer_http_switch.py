@@ -9,7 +9,7 @@ from functools import partial
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol
+from swarmpy.model.networking.endpoints import AppProtocol
 from tests.support.balancer import BalancerRig, Handler, reset, rig
 from tests.support.balancer import backend as at_port
 from tests.support.clock import run_iterations

@@ -11,7 +11,7 @@ import socket
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import ServicePort
+from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, descriptor_budget
 from swarmpy.worker.dataplane.proxy.pool import DrainingTaskSet
 from tests.support.balancer import SERVICE, TARGET, BalancerRig, backend, close_connection, echo, rig

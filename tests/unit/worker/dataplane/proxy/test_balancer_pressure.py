@@ -14,7 +14,7 @@ import httptools
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol
+from swarmpy.model.networking.endpoints import AppProtocol
 from tests.support.balancer import BalancerRig, Handler, close_connection, reset, rig
 from tests.support.http_peers import named_backend, read_head, read_response
 

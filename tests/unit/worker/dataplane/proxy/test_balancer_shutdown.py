@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol
+from swarmpy.model.networking.endpoints import AppProtocol
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
 from tests.support.balancer import rig
 from tests.support.clock import settle

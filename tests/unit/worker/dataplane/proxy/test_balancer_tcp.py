@@ -11,7 +11,7 @@ import pytest
 
 from scripts.cluster import until
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.endpoints import ServicePort
+from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey
 from swarmpy.worker.dataplane.proxy.proxy_socket import LINGER_RESET
 from tests.support.balancer import SERVICE, TARGET, BalancerRig, Handler, backend, close_connection, reset, rig

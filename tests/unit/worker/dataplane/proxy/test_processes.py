@@ -13,8 +13,8 @@ from msgspec.structs import replace
 from structlog.testing import capture_logs
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import WAKE_TIMEOUT_S, AppProtocol, Backend, ServiceEndpoint, ServicePort
-from swarmpy.model.version_counts import REPORT_INTERVAL_S
+from swarmpy.model.networking.endpoints import WAKE_TIMEOUT_S, AppProtocol, Backend, ServiceEndpoint, ServicePort
+from swarmpy.model.reports.version_counts import REPORT_INTERVAL_S
 from swarmpy.worker.dataplane.balancer_processes import channel, messages
 from swarmpy.worker.dataplane.balancer_processes.balancers import RESTART_DELAY_S, LoadBalancerGroup
 from swarmpy.worker.dataplane.balancer_processes.child import MAX_MISSED_HEARTBEATS, LoadBalancerSubprocess

@@ -7,7 +7,7 @@ import socket
 
 import pytest
 
-from swarmpy.model.endpoints import AppProtocol, ServicePort
+from swarmpy.model.networking.endpoints import AppProtocol, ServicePort
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.proxy_protocol import encode_header
 from tests.support.balancer import SERVICE, TARGET, BalancerRig, close_connection, rig

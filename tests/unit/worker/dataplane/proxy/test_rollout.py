@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.version_counts import VersionCounts, merge_counts
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
 from swarmpy.worker.dataplane.proxy.rollout import MAX_SWITCHES_PER_S, SwitchPacer
 from tests.support.balancer import SERVICE, backend, close_connection, rig
 from tests.support.http_peers import named_backend, ok, read_head, read_response, scripted_backend

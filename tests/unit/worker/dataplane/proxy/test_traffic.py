@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import AppProtocol
-from swarmpy.model.stats_report import Traffic
+from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.reports.stats_report import Traffic
 from swarmpy.worker.dataplane.balancer_processes.counters import TrafficBuffer, merge_traffic
 from tests.support.balancer import SERVICE, close_connection, echo, rig
 from tests.support.http_peers import ok, read_head

@@ -11,7 +11,7 @@ from functools import partial
 import pytest
 
 from scripts.cluster import until
-from swarmpy.model.endpoints import Backend, HostPort, ServicePort, Transport
+from swarmpy.model.networking.endpoints import Backend, HostPort, ServicePort, Transport
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.balancer import LoadBalancer
 from tests.support.balancer import SERVICE

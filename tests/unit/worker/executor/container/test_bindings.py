@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.endpoints import PublishMode, ServicePort
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
 from swarmpy.parsing.bindings import parse_binding
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.bindings import PortReservations

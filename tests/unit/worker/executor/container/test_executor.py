@@ -15,9 +15,9 @@ import pytest
 
 from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model import spec
-from swarmpy.model.endpoints import HostPort
-from swarmpy.model.spec import Healthcheck, LogDriver
+from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.spec import service_spec as spec
+from swarmpy.model.spec.service_spec import Healthcheck, LogDriver
 from swarmpy.worker.containerd.types import ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.protocol import TaskExitResult

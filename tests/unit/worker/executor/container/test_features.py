@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import DeviceMapping, Isolation
+from swarmpy.model.spec.service_spec import DeviceMapping, Isolation
 from swarmpy.worker.executor.container.apparmor import check_apparmor
 from swarmpy.worker.executor.container.features import detect_features, find_devices
 from swarmpy.worker.oci.inputs import Device

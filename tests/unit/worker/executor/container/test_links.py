@@ -6,8 +6,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from swarmpy.model.network import BRIDGE
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.networking.network import BRIDGE
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.worker.executor.container.links import env_for_link
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.spec import ContainerSpec, Mount
+from swarmpy.model.spec.service_spec import ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.parsing import engine_paths
 from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs_mounts, volume_mounts

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.spec import Mount
+from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.worker.assignments import Assignment
 from tests.support.container_tasks import task

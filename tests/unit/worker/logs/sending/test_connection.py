@@ -18,7 +18,7 @@ import pytest
 
 from swarmpy.clock import SystemClock
 from swarmpy.model.logs.receivers import TLS, LogReceiver
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.connection import connect
 from swarmpy.worker.logs.sending.drivers import LogDrivers

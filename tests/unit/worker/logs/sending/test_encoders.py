@@ -12,7 +12,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.long_lines import PART_BYTES
-from swarmpy.model.spec import LogDriver
+from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.encoders import encode_entry, field_name

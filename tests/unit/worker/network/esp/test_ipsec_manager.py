@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.network_keys import ROTATION_INTERVAL_S, KeyRing, rotate_if_due
+from swarmpy.model.networking.network_keys import ROTATION_INTERVAL_S, KeyRing, rotate_if_due
 from swarmpy.worker.network.esp import ipsec_manager, messages
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
 from swarmpy.worker.network.esp.state import CATCH_ALL_POLICIES, desired_state

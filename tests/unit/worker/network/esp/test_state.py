@@ -9,7 +9,7 @@ from ipaddress import IPv4Address
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.network_keys import ROTATION_INTERVAL_S, KeyRing, active_key, rotate_if_due
+from swarmpy.model.networking.network_keys import ROTATION_INTERVAL_S, KeyRing, active_key, rotate_if_due
 from swarmpy.worker.network.esp.state import (
     BLOCK_OUTBOUND,
     CATCH_ALL_POLICIES,

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.network import derive_mac_address
+from swarmpy.model.networking.network import derive_mac_address
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 

@@ -1,7 +1,7 @@
 """The mesh's controller, with a fake tunnel."""
 
-from swarmpy.model.endpoints import EndpointsUpdate
-from swarmpy.model.mesh import MeshDriver
+from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.model.networking.mesh import MeshDriver
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.network.mesh import guards, support, tunnel, underlay
 from swarmpy.worker.network.mesh.controller import MeshController

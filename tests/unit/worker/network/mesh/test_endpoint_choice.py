@@ -7,7 +7,7 @@ from ipaddress import IPv4Network
 
 import pytest
 
-from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.mesh.endpoint_choice import KEEPALIVE_S, EndpointSelector, keepalive_s, rank_candidates
 from swarmpy.worker.network.mesh.wg_config import PeerStatus
 

@@ -6,8 +6,15 @@ from ipaddress import IPv4Address
 
 import msgspec
 
-from swarmpy.model.endpoints import HostPort, PublishMode, ServiceEndpoint, ServicePort, TaskHostPorts, Transport
-from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.endpoints import (
+    HostPort,
+    PublishMode,
+    ServiceEndpoint,
+    ServicePort,
+    TaskHostPorts,
+    Transport,
+)
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.mesh.guard_ports import guarded_ports
 from swarmpy.worker.network.mesh.layout import MeshLayout

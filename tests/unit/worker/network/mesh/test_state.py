@@ -5,8 +5,8 @@ from __future__ import annotations
 import stat
 from pathlib import Path
 
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
-from swarmpy.model.mesh import MeshConfig, MeshPeer
+from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 from swarmpy.worker.network.mesh.state import MeshFiles, MeshState
 
 CONFIG = MeshConfig("10.253.0.0/20", 4788, 1420)

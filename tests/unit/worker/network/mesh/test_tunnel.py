@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.model.mesh import MeshConfig, MeshDriver, MeshPeer
+from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer
 from swarmpy.worker.network.mesh import tunnel as tunnel_module
 from swarmpy.worker.network.mesh.tunnel import PEERLESS_CHECK_INTERVAL_S, MeshTunnel
 from swarmpy.worker.network.mesh.wg_config import DeviceConfig

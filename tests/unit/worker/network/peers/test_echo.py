@@ -12,7 +12,7 @@ import pytest
 from swarmpy.addresses import ECHO_PORT
 from swarmpy.aio.cancellation import wait_readable
 from swarmpy.clock import SystemClock
-from swarmpy.model.ping import PathMtu
+from swarmpy.model.networking.ping import PathMtu
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from tests.support.clock import FakeClock
 

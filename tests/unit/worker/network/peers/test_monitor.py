@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.endpoints import EndpointsUpdate, NodeAddress
-from swarmpy.model.mesh import MeshPeer
+from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.model.networking.mesh import MeshPeer
 from swarmpy.worker.network.peers.monitor import can_probe
 from swarmpy.worker.session.metrics import PeerMetrics
 from tests.support.peer_monitor import OWN, B, C, Rig, running

@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
 
-from swarmpy.model.endpoints import Backend, EndpointsUpdate, Neighbour
-from swarmpy.model.network import NetworkAddress, NetworkRow
-from swarmpy.model.ping import OverlayKind
+from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, Neighbour
+from swarmpy.model.networking.network import NetworkAddress, NetworkRow
+from swarmpy.model.networking.ping import OverlayKind
 from swarmpy.worker.machine.tcp_probes import SERIES_PROBES
 from swarmpy.worker.network.peers.overlay import (
     PATHS_AT_ONCE,

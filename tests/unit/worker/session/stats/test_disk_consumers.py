@@ -2,7 +2,7 @@
 
 import asyncio
 
-from swarmpy.model.stats_report import DiskConsumer, DiskSample
+from swarmpy.model.reports.stats_report import DiskConsumer, DiskSample
 from swarmpy.worker.session.stats.disk_consumers import DiskConsumerFinder
 from tests.support.clock import FakeClock, settle
 

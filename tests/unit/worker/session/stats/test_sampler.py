@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import msgspec
 
-from swarmpy.model.stats_report import MAX_ROWS, ResourceSample, StatsReport, Traffic
+from swarmpy.model.reports.stats_report import MAX_ROWS, ResourceSample, StatsReport, Traffic
 from swarmpy.worker.session.stats.counters import UNKNOWN, ResourceCounters
 from swarmpy.worker.session.stats.machine import HostUsageSample
 from swarmpy.worker.session.stats.sampler import (

@@ -8,9 +8,9 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import Network, NetworkRow, NetworkSpec
-from swarmpy.model.spec import NetworkAttachment, TaskSpec
+from swarmpy.model.networking.network import Network, NetworkRow, NetworkSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import NetworkAttachment, TaskSpec
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.standalone.local.addresses import allocate_addresses, check_no_overlap, next_address, with_subnet
 from swarmpy.worker.standalone.record import ContainerRecord

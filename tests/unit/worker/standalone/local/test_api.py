@@ -13,11 +13,11 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.model.container import ContainerConfig
-from swarmpy.model.network import NetworkRow, NetworkSpec
-from swarmpy.model.network_rows import to_network_row
-from swarmpy.model.spec import NetworkAttachment, TaskSpec
+from swarmpy.model.networking.network import NetworkRow, NetworkSpec
+from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.model.spec.service_spec import NetworkAttachment, TaskSpec
 from swarmpy.model.states import NetworkDriver
+from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.standalone.lifecycle import to_assignment
 from swarmpy.worker.standalone.local.api import NetworkApi

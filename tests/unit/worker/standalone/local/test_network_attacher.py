@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.spec import NetworkAttachment
+from swarmpy.model.spec.service_spec import NetworkAttachment
 from tests.support.api import expect_error
 from tests.support.attachments import AttachmentHarness, addresses_by_network, attachment_harness
 from tests.support.clock import settle

@@ -1,0 +1,1 @@
+"""Users, tokens, roles, single sign-on and the audit log."""

@@ -1,0 +1,139 @@
+"""The mounts that a new spec replaces with other storage, and the edit that keeps each. Pure.
+
+Whether the old storage has data, and the new storage has none, is for the caller to find out.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import PurePosixPath
+
+from msgspec.structs import replace
+
+from swarmpy.model.deploys.renames import is_per_service
+from swarmpy.model.old_formats import legacy_volumes
+from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, archive_digest, archives, mounted_files, writable_archives
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.mounts import is_per_task, node_directory, normalize_path, writable_mounts
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
+
+
+@dataclass(frozen=True, slots=True)
+class Storage:
+    """What a spec has at `target`: a mount, or sent files if `mount` is None. `field` is its path in the spec."""
+
+    target: str
+    mount: Mount | None
+    read_only: bool
+    field: str
+    identity: tuple[object, ...] = ()  # equal for mounts that show the same files
+
+    @property
+    def is_from_project(self) -> bool:
+        """Whether the stack file has a path of the project here, whose meaning depends on where that file is."""
+        return self.mount is None or PROJECT_PATH_LABEL in self.mount.labels
+
+
+def storage_by_target(spec: ServiceSpec) -> dict[str, Storage]:
+    """Return a spec's mounts and sent files. An anonymous volume has the name of its image volume."""
+    container, found = spec.task.container, {}
+    for number, mount in enumerate(container.mounts):
+        target, named = normalize_path(mount.target), mount
+        if mount.type is MountType.VOLUME and not mount.source:
+            stack = spec.labels.get(STACK_LABEL, "")
+            named = replace(mount, source=volume_name(stack, spec.name, target), labels={STACK_LABEL: stack})
+        found[target] = Storage(
+            target, named, mount.read_only, f"task.container.mounts[{number}]", _identity(spec, named)
+        )
+    for target, parts in archives(container).items():
+        field = f"task.container.secrets[{container.secrets.index(parts[0])}]"
+        found[target] = Storage(target, None, target not in writable_archives(container), field)
+    return found
+
+
+def replaced_mounts(before: ServiceSpec, spec: ServiceSpec) -> Iterator[tuple[Mount, Storage]]:
+    """Yield each volume or directory of `before` in whose place `spec` has other storage, unless that is deliberate.
+
+    Mounting it at another path, or removing its line, is deliberate. So is everything in `_is_deliberate`.
+    """
+    if has_disposable_data(before) or has_disposable_data(spec):
+        return
+    earlier, storage = storage_by_target(before), storage_by_target(spec)
+    unchanged = {path for path, new in storage.items() if path in earlier and earlier[path].identity == new.identity}
+    changed = {path: new for path, new in storage.items() if path not in unchanged}
+    moved = {new.identity for new in changed.values()}
+    written = [] if before.mode.kind.is_job else writable_mounts(before.task)
+    for old in before.task.container.mounts:
+        target = PurePosixPath(normalize_path(old.target))
+        covering = next((path for path in map(str, (target, *target.parents)) if path in storage), "")
+        new = changed.get(covering)
+        if new is None or not old.source or is_per_task(old) or _identity(before, old) in moved:
+            continue
+        # Readers and jobs follow the service that owns the data, except when a moved file changes what they mount.
+        is_follower = old.type is MountType.VOLUME and new.is_from_project
+        if (old in written or is_follower) and not _is_deliberate(before, spec, old, new):
+            yield old, new
+
+
+def has_disposable_data(spec: ServiceSpec) -> bool:
+    return spec.task.placement.volume_affinity in (VolumeAffinity.PREFER, VolumeAffinity.NONE)
+
+
+def is_read_only_by_default(spec: ServiceSpec, target: str, path: str) -> bool:
+    """Return whether the project's `path` is sent to `target` as read-only, although its mount has no `:ro`.
+
+    COMPAT(0.10.0): the client of 0.8.0 does that in a swarm with Docker's defaults. Only the secret's name shows it.
+    """
+    container = spec.task.container
+    others = (*(normalize_path(mount.target) for mount in container.mounts), *dict(mounted_files(container)))
+    hidden = {other.removeprefix(f"{target}/") for other in others if other.startswith(f"{target}/")}
+    digest = archive_digest(spec.labels.get(STACK_LABEL, ""), path, hidden, read_only=False)
+    part = archives(container)[target][0]
+    return part.mode == READ_ONLY_ARCHIVE and part.source.rpartition(".")[0].endswith(f"-{digest}")
+
+
+def _is_deliberate(before: ServiceSpec, spec: ServiceSpec, old: Mount, new: Storage) -> bool:
+    if new.mount is None:
+        if path := old.labels.get(PROJECT_PATH_LABEL):  # COMPAT(0.10.0)
+            source = "/".join(filter(None, (path, old.options.get("subpath"))))
+            if is_read_only_by_default(spec, new.target, source):
+                return False
+        is_undeclared = PROJECT_PATH_LABEL in old.labels or old in legacy_volumes(before).values()
+        return new.read_only and not old.read_only and (old.type is MountType.BIND or is_undeclared)
+    if new.mount.type is not MountType.VOLUME or node_directory(new.mount):
+        return is_scratch(new.target)
+    if new.mount.source == old.source and not is_per_service(old):
+        return not new.is_from_project  # the file names another subpath
+    is_own = new.mount.source.startswith(f"{before.labels.get(STACK_LABEL)}_") and STACK_LABEL in new.mount.labels
+    return not is_own or bool(new.mount.driver or new.mount.driver_options)
+
+
+def _identity(spec: ServiceSpec, mount: Mount) -> tuple[object, ...]:
+    owner = spec.name if is_per_service(mount) else ""
+    return mount.type, normalize_path(mount.source), node_directory(mount), mount.options.get("subpath", ""), owner
+
+
+def keeping_edit(stack: str, mount: Mount) -> str:
+    """Return the edit with which a stack file in any directory gets this mount of a volume or a node's directory."""
+    key = mount.source
+    if mount.type is MountType.VOLUME:
+        key = "-".join(re.findall(r"\w+", mount.source.removeprefix(f"{stack}_")))
+    entry = f"{key}:{mount.target}{':ro' if mount.read_only else ''}"
+    if mount.type is not MountType.VOLUME:
+        return f"write `- {entry}`"
+    if subpath := mount.options.get("subpath"):
+        keys = f"source: {key}, target: {mount.target}{', read_only: true' if mount.read_only else ''}"
+        entry = f"{{type: volume, {keys}, volume: {{subpath: '{subpath}'}}}}"
+    name = f"'{mount.source}'" if "{{" in mount.source else mount.source
+    declaration, driver = f"name: {name}", ""
+    if node_directory(mount):  # other options may contain a password
+        declaration += f", driver_opts: {json.dumps(mount.driver_options, sort_keys=True)}"
+    elif mount.driver or mount.driver_options:
+        driver = ", with its earlier driver and options"
+    return f"write `- {entry}`, and `{key}: {{{declaration}}}` in the top-level `volumes:`{driver}"

@@ -1,0 +1,1 @@
+"""Networks, ports, routes and their certificates, and the WireGuard mesh."""

@@ -1,0 +1,1 @@
+"""What users ask for: the specs of services, containers, images, configs and secrets."""

@@ -1,0 +1,1 @@
+"""Volumes, mounts and backups, with the rules for what counts as a service's data."""

@@ -1,0 +1,375 @@
+"""The stored service object: its spec, allocated endpoint and update status."""
+
+from collections.abc import Collection
+
+from msgspec.structs import replace
+
+from swarmpy.model.base import Model
+from swarmpy.model.networking.endpoints import ServicePort
+from swarmpy.model.networking.network import NetworkAddress
+from swarmpy.model.spec.autoscaling import ScalingDecision
+from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.states import UpdateState
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import is_kept_by_default, local_mounts, requires_its_node
+from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
+from swarmpy.model.workload.hook import HookRun, HookState
+from swarmpy.model.workload.job import Run, ScheduleStatus
+from swarmpy.model.workload.rollout_status import RolloutRequest, RolloutStatus
+from swarmpy.model.workload.update_defaults import (
+    omitted_paths,
+    pauses_for_new_image,
+    safe_update_policy,
+    with_safe_defaults,
+)
+from swarmpy.model.workload.verdict import Baseline, VersionVerdict
+
+
+class Endpoint(Model, frozen=True):
+    """A service's allocations: the VIP index (0 until allocated), the published ports, and a VIP on each network."""
+
+    vip_index: int = 0
+    ports: tuple[ServicePort, ...] = ()
+    vips: tuple[NetworkAddress, ...] = ()
+
+
+class UpdateStatus(Model, frozen=True):
+    """The status of the latest rolling update. Times are Unix timestamps, 0 until known.
+
+    `completed_at` is when the rollout finished. `state` may still show it as in progress after that, but only while
+    some tasks have no node. `note` says what an automatic rollback could not restore, and is kept at the end of
+    `message`.
+    """
+
+    state: UpdateState = UpdateState.NONE
+    started_at: float = 0.0
+    completed_at: float = 0.0
+    message: str = ""
+    note: str = ""
+
+    @property
+    def ended_at(self) -> float:
+        """When the update ended, or 0 while it is in progress."""
+        return 0.0 if self.state in (UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED) else self.completed_at
+
+
+class Move(Model, frozen=True):
+    """A planned move of a task to another node. `node_id` is the node with capacity for its replacement."""
+
+    task_id: str
+    slot: int
+    node_id: str
+
+
+class DataLeftBehind(Model, frozen=True):
+    """A task that started on another node than the one with its slot's data. Nodes are given by name.
+
+    `source` is a volume's name or a bind mount's path.
+    """
+
+    task_id: str
+    slot: int
+    source: str
+    old_node: str
+    new_node: str
+
+
+class MemberWait(Model, frozen=True):
+    """The wait of an update or a drain for replicas that each have their own data (see `swarmpy.model.workload.members`).
+
+    The replicas in the slots `held` are not stopped until those in the slots `missing` are ready. `since` is a Unix
+    time.
+    """
+
+    missing: tuple[int, ...] = ()
+    held: tuple[int, ...] = ()
+    since: float = 0.0
+
+
+class MemberOverride(Model, frozen=True):
+    """The user's permission to stop replicas with their own data while other replicas of the service are down.
+
+    It covers the rollout with this `updated_at`, and the operations that began before the store revision `revision`,
+    whose Unix time is `created_at`. `missing` has the slots that were missing then.
+    """
+
+    revision: int = 0
+    updated_at: float = 0.0
+    missing: tuple[int, ...] = ()
+    created_at: float = 0.0
+
+
+class SourceRevision(Model, frozen=True):
+    """The Git commit that a version was deployed from, as its client reports it.
+
+    `is_dirty` means that the work tree had uncommitted changes.
+    """
+
+    commit: str
+    is_dirty: bool = False
+
+    @property
+    def full(self) -> str:
+        return f"{self.commit}-dirty" if self.is_dirty else self.commit
+
+    @property
+    def short(self) -> str:
+        return self.full.replace(self.commit, self.commit[:7])
+
+
+class VersionOrigin(Model, frozen=True):
+    """Who created a service's current version; empty if the managers did. A rollback sets `restored_from`."""
+
+    user: str = ""
+    restored_from: int = 0
+    source: SourceRevision | None = None
+
+
+class Service(Model, frozen=True):
+    """A stored service.
+
+    `version` is the store revision of the last change and `spec_revision` that of the last spec change. An update based
+    on `spec_revision` or later does not conflict. `spec_version` numbers the task templates from 1. `allocated_for` is
+    the `EndpointSpec` that `endpoint` was allocated for, which shows the allocator what remains to do. `runs` is a
+    job's run history, oldest first (see `swarmpy.model.workload.job`). Slots that gave up before `retry_revision` start again
+    (see `swarmpy.model.workload.retries`).
+
+    Writers:
+        specs, `spec_version`: the API, and the orchestrator on an automatic rollback.
+        `origin`: whoever writes `spec_version`.
+        `hook_run` (the latest before-update hook): the leader's hook runner.
+        `endpoint`: the allocator.
+        `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.
+        `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
+            when they are done.
+        `data_left_behind` (the latest case, which becomes an event): the dispatcher.
+        `retry_revision`, `release_request`, `member_override`: the API.
+        `acknowledged_files` (the paths at which unsaved files are no issue): the API.
+        `has_acknowledged_protections` (feature level 13; see `swarmpy.model.deploys.protection_changes`): the API.
+        `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
+        `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
+        `release`, `member_wait`, `verdict`: the orchestrator.
+        `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
+        `baseline`: whoever writes `spec_version`. A rollback clears it.
+        `is_out_of_traffic`: the deploy loop, while it tests a stack without its pruned services.
+        `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
+        `analysis`: the leader's rollout analysis.
+    """
+
+    id: str
+    spec: ServiceSpec
+    version: int = 0
+    spec_version: int = 1
+    previous_spec: ServiceSpec | None = None
+    created_at: float = 0.0
+    updated_at: float = 0.0
+    endpoint: Endpoint = Endpoint()
+    allocated_for: EndpointSpec | None = None
+    allocation_problem: str = ""
+    update_status: UpdateStatus = UpdateStatus()
+    spec_revision: int = 0
+    runs: tuple[Run, ...] = ()
+    timetable: ScheduleStatus = ScheduleStatus()
+    moves: tuple[Move, ...] = ()
+    data_left_behind: DataLeftBehind | None = None
+    retry_revision: int = 0
+    analysis: Analysis | None = None
+    autoscaled: ScalingDecision | None = None
+    release: RolloutStatus = RolloutStatus()
+    release_request: RolloutRequest = RolloutRequest()
+    hook_run: HookRun | None = None
+    origin: VersionOrigin | None = None
+    member_wait: MemberWait | None = None
+    member_override: MemberOverride | None = None
+    has_safe_defaults: bool = False
+    acknowledged_files: tuple[str, ...] = ()
+    image_volumes: tuple[str, ...] = ()
+    verdict: VersionVerdict | None = None
+    baseline: Baseline | None = None
+    is_out_of_traffic: bool = False
+    had_good_verdict: bool = False
+    has_acknowledged_protections: bool = False
+
+    @property
+    def effective_spec(self) -> ServiceSpec:
+        """The spec plus the volumes for its image's `VOLUME` paths and the swarm's defaults. Never store this spec."""
+        spec = with_image_volumes(self.spec, self.image_volumes)
+        return with_safe_defaults(spec) if self.has_safe_defaults else spec
+
+    @property
+    def editable_spec(self) -> ServiceSpec:
+        """`effective_spec` without the automatic mounts for the image's `VOLUME` paths.
+
+        This is for clients that read a spec, edit it and send it back.
+        """
+        return replace(self.effective_spec, task=self.spec.task) if self.image_volumes else self.effective_spec
+
+    @property
+    def update_policy(self) -> UpdateConfig:
+        """The update settings that are in effect for the latest update."""
+        if not self.has_safe_defaults:
+            return self.spec.update
+        return safe_update_policy(self.previous_spec, with_image_volumes(self.spec, self.image_volumes))
+
+    @property
+    def has_safe_failure_action(self) -> bool:
+        """Whether the user has left out the update's failure action, and the swarm chooses a safe one."""
+        return self.has_safe_defaults and "update.failure_action" in omitted_paths(self.spec)
+
+    @property
+    def pauses_for_new_image(self) -> bool:
+        """Whether a failed update to a new image pauses by default, because the image may have migrated the data."""
+        return self.has_safe_defaults and pauses_for_new_image(with_image_volumes(self.spec, self.image_volumes))
+
+    @property
+    def rollback_policy(self) -> UpdateConfig:
+        """The rollback settings that are in effect."""
+        return self.effective_spec.rollback
+
+    @property
+    def hook_state(self) -> HookState:
+        """The state of the current version's hook; PENDING if it has not been started."""
+        if self.hook_run is None or self.hook_run.spec_version != self.spec_version:
+            return HookState.PENDING
+        return self.hook_run.state
+
+    @property
+    def analysis_verdict(self) -> AnalysisVerdict:
+        """The result of the current version's error rate and latency analysis; PENDING if it has none yet."""
+        if self.analysis is None or self.analysis.spec_version != self.spec_version:
+            return AnalysisVerdict.PENDING
+        return self.analysis.verdict
+
+    @property
+    def was_proven(self) -> bool:
+        """Whether the last stored verdict says that the service's version works.
+
+        Unlike `current_verdict`, this may describe the service as it was before its latest change.
+        """
+        return self.verdict is not None and self.verdict.is_proven
+
+    @property
+    def current_verdict(self) -> VersionVerdict | None:
+        """The leader's verdict on whether the current version works; pending if the stored verdict is out of date.
+
+        It is None until the leader has first judged the service.
+        """
+        stored = self.verdict
+        if stored is None:
+            return None
+        if (stored.spec_version, stored.updated_at) == (self.spec_version, self.updated_at):
+            return stored
+        return VersionVerdict(self.spec_version, decided_at=self.updated_at, updated_at=self.updated_at)
+
+    @property
+    def allows_regressions(self) -> bool:
+        """Whether the current version was deployed with `--allow-regressions`."""
+        return self.baseline is not None and self.baseline.allows_regressions
+
+    @property
+    def desired_replicas(self) -> int:
+        """The number of tasks that a replicated service should have now. Zero in the spec suspends autoscaling."""
+        configured, policy = self.spec.mode.replicas, self.spec.autoscaling
+        if policy is None or not configured:
+            return configured
+        if self.is_idle:
+            return 0
+        if not policy.has_targets:
+            return configured
+        return policy.clamp(configured if self.autoscaled is None else self.autoscaled.replicas)
+
+    @property
+    def counts_connections(self) -> bool:
+        """Whether the autoscaler needs connection counts.
+
+        If so, the load balancer serves the ports instead of nftables.
+        """
+        policy = self.spec.autoscaling
+        return policy is not None and bool(policy.connections or policy.idle_after_s)
+
+    @property
+    def scales_to_zero(self) -> bool:
+        """Whether the service stops when it has no traffic, and starts for its next client."""
+        policy = self.spec.autoscaling
+        return policy is not None and policy.idle_after_s > 0 and self.spec.mode.replicas > 0
+
+    def waits_for(self, mount: Mount, directories: Collection[str] = ()) -> bool:
+        """Return whether the replicas wait for the node that has this mount's data, instead of starting elsewhere.
+
+        `directories` has the bind mount sources that are known to be directories on a node's own disk.
+        """
+        spec = with_image_volumes(self.spec, self.image_volumes)
+        is_default = is_kept_by_default(spec, mount, directories)
+        is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
+        return is_required and mount in local_mounts(spec.task)
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether the service was scaled to zero for lack of traffic, so that its next client wakes it."""
+        decision = self.autoscaled
+        return decision is not None and not decision.replicas and decision.spec_revision == self.spec_revision
+
+    @property
+    def iteration(self) -> int:
+        """The number of a job's last run; 0 if there is none."""
+        return self.runs[-1].iteration if self.runs else 0
+
+    def run(self, iteration: int) -> Run | None:
+        """Return the job run with this number, if it is still in the history."""
+        return next((run for run in self.runs if run.iteration == iteration), None)
+
+    @property
+    def name(self) -> str:
+        return self.spec.name
+
+    @property
+    def stack(self) -> str:
+        """The stack that the service belongs to, or an empty string."""
+        return self.spec.labels.get(STACK_LABEL, "")
+
+
+class RegistryAuth(Model, frozen=True):
+    """Credentials for a registry, `host[:port]`: a user name and password, an identity token, or a bearer token.
+
+    Secrets are omitted from `repr`.
+    """
+
+    registry: str
+    username: str = ""
+    password: str = ""
+    identity_token: str = ""
+    registry_token: str = ""
+
+    def __repr__(self) -> str:
+        return f"RegistryAuth(registry={self.registry!r}, username={self.username!r})"
+
+    def __rich_repr__(self) -> list[tuple[str, str]]:
+        return [("registry", self.registry), ("username", self.username)]
+
+
+class ServiceVersion(Model, frozen=True):
+    """An immutable task template, run by the tasks with this `(service_id, spec_version)`.
+
+    It is kept while the service exists or a task refers to it, and is sent once to each worker that needs it.
+    `pull_auth` holds the image pull credentials; they may be renewed and are never returned to users. `labels` track
+    the service's labels while this is its current version. `has_deployer` is not stored: the dispatcher sets it for
+    workers if a user other than an admin may deploy the service's stack. `task` also has the mounts of the service's
+    image volumes, which are added when a node reports them.
+    """
+
+    id: str
+    service_id: str
+    number: int
+    name: str
+    task: TaskSpec
+    labels: dict[str, str] = {}
+    ports: tuple[ServicePort, ...] = ()
+    version: int = 0
+    created_at: float = 0.0
+    pull_auth: RegistryAuth | None = None
+    has_deployer: bool = False
+
+
+def version_id(service_id: str, number: int) -> str:
+    """Return the id of a service's version: `<service id>.<number>`."""
+    return f"{service_id}.{number}"
