@@ -10,9 +10,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import locked
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.raft.log.key_file import seal_key
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS
@@ -20,6 +18,8 @@ from swarmpy.manager.store.view import find_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.security import node_key
 from swarmpy.security.identity import Identity, decrypt_identity
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 log = structlog.get_logger()
 

@@ -13,11 +13,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.types import RaftStatus, SnapshotMark
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.view import cluster_spec
+from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
 

@@ -6,7 +6,7 @@ import gc
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock, until_tick_s
+from swarmpy.util.clock import Clock, until_tick_s
 
 CHECK_INTERVAL_S: Final = 5.0
 OBJECTS_PER_SESSION: Final = 10

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import os
 
-from swarmpy import log as logging
-from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.process import (
+from swarmpy.errors import Code, SwarmError
+from swarmpy.model import features
+from swarmpy.security import identity as identities
+from swarmpy.util import log as logging
+from swarmpy.util.bootstrap import startup
+from swarmpy.util.bootstrap.process import (
     exclude_memory_from_core_dumps,
     lock_directory,
     options,
     raise_open_files_limit,
     run,
 )
-from swarmpy.clock import SystemClock
-from swarmpy.errors import Code, SwarmError
-from swarmpy.model import features
-from swarmpy.security import identity as identities
+from swarmpy.util.clock import SystemClock
 
 
 def main() -> int:
@@ -26,11 +26,11 @@ def main() -> int:
 
     async def serve() -> None:
         # Import these modules here, so that a failed import is reported like any other failure of the manager.
-        from swarmpy.addresses import METRICS_PORT_MANAGER, Address, metrics_host, parse_address
         from swarmpy.daemon.node_file import read_node_file
         from swarmpy.manager.autolock import wait_until_unlocked
         from swarmpy.manager.manager import serve as serve_manager
         from swarmpy.manager.settings import ManagerSettings
+        from swarmpy.util.addresses import METRICS_PORT_MANAGER, Address, metrics_host, parse_address
 
         startup.enable_gc()
         identity = identities.load(state_dir)

@@ -13,14 +13,11 @@ from typing import TYPE_CHECKING, Any, Final
 import grpc.aio
 import structlog
 
-from swarmpy.addresses import bootstrap_address
 from swarmpy.api.v1 import (
     membership_pb2_grpc,
     node_pb2,
 )
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit.trail import AuditTrail
@@ -118,10 +115,13 @@ from swarmpy.manager.transfers.node_calls import TunneledNodeCalls
 from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
 from swarmpy.manager.user_port import GatewaySupervisor
-from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.storage.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity
+from swarmpy.util.addresses import bootstrap_address
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
+from swarmpy.util.metrics import EventLoopLagMonitor, serve_metrics
 
 if TYPE_CHECKING:
     from prometheus_client import CollectorRegistry

@@ -13,8 +13,8 @@ from prometheus_client.registry import Collector
 from swarmpy.manager.raft.types import RaftRole, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
-from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.states import enum_name
+from swarmpy.util.metrics import EventLoopLagMonitor
 
 
 class ManagerMetricsCollector(Collector):

@@ -18,9 +18,7 @@ import os
 from pathlib import Path
 from typing import Final
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import raft_pb2
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.channels import ChannelCache
 from swarmpy.manager.leadership.initial_state import wait_for_supported_level
@@ -36,6 +34,8 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import AppliedStateView, StoreView, find_cluster
 from swarmpy.model.cluster.upgrade_path import old_manager_message
 from swarmpy.model.features import LAST_LEVEL
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
 
 PROBE_TIMEOUT_S: Final = 3.0
 """Longer than a manager waits for its leader before it reports its Raft status."""

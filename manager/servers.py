@@ -41,11 +41,9 @@ from swarmpy.api.v1 import (
     tunnels_pb2_grpc,
     upgrades_pb2_grpc,
 )
-from swarmpy.clock import Clock
 from swarmpy.daemon import access
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.linux import proc
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.guarded_store import GuardedStore
@@ -121,6 +119,8 @@ from swarmpy.rpc.dial import SERVER, server_options
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import ReloadingIdentity
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 STOP_GRACE_S: Final = 1.0
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from swarmpy.addresses import Address
 from swarmpy.model import features
 from swarmpy.security.identity import Identity
+from swarmpy.util.addresses import Address
 
 
 @dataclass(frozen=True)

@@ -15,9 +15,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.addresses import Address
-from swarmpy.aio.processes import spawn
-from swarmpy.clock import Clock
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.errors import SwarmError
 from swarmpy.gateway.protocol import UPDATE_INTERVAL_S, GatewaySettings, GatewayUpdate
@@ -31,6 +28,9 @@ from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.security.user_certificates import issue_gateway_certificate
 from swarmpy.security.x509 import RootCaKeyPair, new_csr_pem, new_key_pem
+from swarmpy.util.addresses import Address
+from swarmpy.util.aio.processes import spawn
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

@@ -7,8 +7,8 @@ from collections import deque
 from collections.abc import AsyncGenerator
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.reports.event import NodeEvent
+from swarmpy.util.clock import Clock
 
 MAX_HISTORY: Final = 4096
 """Number of past events kept. Each takes a few hundred bytes."""

@@ -17,11 +17,11 @@ from datetime import UTC
 from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import SwarmError
-from swarmpy.proxies import read_proxies
 from swarmpy.security.tls_client import client_context
-from swarmpy.units import is_whole_number
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.proxies import read_proxies
+from swarmpy.util.units import is_whole_number
 
 if TYPE_CHECKING:
     import ssl

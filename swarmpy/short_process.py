@@ -8,7 +8,7 @@ from __future__ import annotations
 import importlib
 import sys
 
-from swarmpy.bootstrap import startup
+from swarmpy.util.bootstrap import startup
 
 if __name__ == "__main__":
     startup.disable_gc()

@@ -16,8 +16,8 @@ from scripts.cluster.release import RELEASES, export_sources
 from scripts.docs import commands
 from swarmpy import __version__, client, deploy
 from swarmpy.cli.main import cli
+from swarmpy.compose import schema
 from swarmpy.model.features import LAST_LEVEL
-from swarmpy.stack import schema
 from tests.support.pages import ROOT
 
 REMOVED = {

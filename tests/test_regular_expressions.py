@@ -19,12 +19,12 @@ METHODS = ("match", "fullmatch", "search", "sub", "subn", "split", "findall", "f
 
 # Patterns that the check rejects or cannot evaluate, by module and source text, and why they are harmless.
 EXEMPT = {
-    ("swarmpy/stack/files/dotenv.py", "_LINE"): "the end of the line always matches after an unquoted value",
-    ("swarmpy/stack/files/yaml_errors.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
-    ("swarmpy/stack/files/yaml_errors.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
-    ("swarmpy/stack/files/yaml_errors.py", "pattern"): "constants, matched against a message of PyYAML",
-    ("swarmpy/restic/errors.py", "pattern"): "constants, matched against at most 300 characters",
-    ("swarmpy/spec_diff/compose_keys.py", "_STEP"): "sees at most 1024 characters",
+    ("swarmpy/compose/files/dotenv.py", "_LINE"): "the end of the line always matches after an unquoted value",
+    ("swarmpy/compose/files/yaml_errors.py", "_FREE_TEXT"): "sees at most 500 characters of one line",
+    ("swarmpy/compose/files/yaml_errors.py", r"':\\s.*:(\\s|$)'"): "sees at most 500 characters of one line",
+    ("swarmpy/compose/files/yaml_errors.py", "pattern"): "constants, matched against a message of PyYAML",
+    ("swarmpy/backup/restic/errors.py", "pattern"): "constants, matched against at most 300 characters",
+    ("swarmpy/compose/diff/compose_keys.py", "_STEP"): "sees at most 1024 characters",
     ("worker/executor/container/start_errors.py", "pattern"): "constants, each of which starts with a literal",
     (
         "worker/image/commit_config.py",

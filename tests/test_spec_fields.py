@@ -16,12 +16,12 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.create import create
 from swarmpy.cli.service.flags import CREATE_FLAGS, UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import build_spec
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.tree import parse
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.model.spec.fields import FIELDS, UNCLASSIFIED, fields_by_path, paths_in_use
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.tree import parse
 
 ROLLOUT_FLAGS = "parallelism=2 delay=1s failure-action=continue monitor=9s max-failure-ratio=0.5 order=start-first"
 COMMAND_LINES = (

@@ -17,7 +17,7 @@ import pytest
 
 ROOT: Final = Path(__file__).resolve().parent.parent
 PACKAGES: Final = ("swarmpy", "manager", "worker")
-GENERATED: Final = ("swarmpy/api/v1", "swarmpy/buildkit/api", "worker/containerd/api")
+GENERATED: Final = ("swarmpy/api/v1", "swarmpy/image_build/buildkit/api", "worker/containerd/api")
 MAX_FUNCTION_LINES: Final = 60
 
 # The manager's packages that communicate only through the store.
@@ -72,11 +72,11 @@ PURE: Final = (
     "swarmpy/deploy/rollout/notices.py",
     "swarmpy/deploy/rollout/status.py",
     "swarmpy/deploy/next_run.py",
-    "swarmpy/deploy/adoption/bind_data.py",
-    "swarmpy/deploy/adoption/peers.py",
-    "swarmpy/deploy/adoption/plan.py",
-    "swarmpy/deploy/adoption/accepted_work.py",
-    "swarmpy/deploy/adoption/start.py",
+    "swarmpy/deploy/adopt_compose/bind_data.py",
+    "swarmpy/deploy/adopt_compose/peers.py",
+    "swarmpy/deploy/adopt_compose/plan.py",
+    "swarmpy/deploy/adopt_compose/accepted_work.py",
+    "swarmpy/deploy/adopt_compose/start.py",
     "swarmpy/client/exits.py",
     "swarmpy/client/tracker.py",
     "swarmpy/dashboard/ansi.py",
@@ -90,30 +90,30 @@ PURE: Final = (
     "swarmpy/provision/programs.py",
     "worker/firewall/other_programs.py",
     "worker/firewall/plan.py",
-    "worker/programs/containerd.py",
-    "worker/programs/silence.py",
-    "swarmpy/shipping/bind_mounts.py",
-    "swarmpy/shipping/images.py",
-    "swarmpy/shipping/platforms.py",
-    "swarmpy/spec_diff",
-    "swarmpy/stack/docker_addresses.py",
-    "swarmpy/stack/removals.py",
-    "swarmpy/stack/vanished_images.py",
-    "swarmpy/template",
-    "swarmpy/restic/errors.py",
-    "swarmpy/restic/snapshots.py",
+    "worker/host_faults/containerd.py",
+    "worker/host_faults/silence.py",
+    "swarmpy/deploy/packing/bind_mounts.py",
+    "swarmpy/deploy/packing/images.py",
+    "swarmpy/deploy/packing/platforms.py",
+    "swarmpy/compose/diff",
+    "swarmpy/compose/docker_addresses.py",
+    "swarmpy/compose/removals.py",
+    "swarmpy/compose/vanished_images.py",
+    "swarmpy/util/template",
+    "swarmpy/backup/restic/errors.py",
+    "swarmpy/backup/restic/snapshots.py",
     "swarmpy/rpc/convert.py",
     "swarmpy/rpc/policy.py",
-    "swarmpy/ids.py",
+    "swarmpy/util/ids.py",
     "swarmpy/errors.py",
     "swarmpy/reasons.py",
     "swarmpy/parsing/lenient_json.py",
     "swarmpy/parsing/times.py",
-    "swarmpy/archive/compression.py",
-    "swarmpy/archive/file_tree.py",
+    "swarmpy/util/archive/compression.py",
+    "swarmpy/util/archive/file_tree.py",
     "swarmpy/registry/docker_daemon.py",
     "swarmpy/linux/signals.py",
-    "swarmpy/units.py",
+    "swarmpy/util/units.py",
     "swarmpy/security/names.py",
     "swarmpy/security/tokens.py",
     "manager/alerts/advice.py",
@@ -523,7 +523,7 @@ def test_unit_tests_never_sleep() -> None:
 
 
 def test_except_star_is_not_used() -> None:
-    """See `swarmpy.aio.exception_groups`."""
+    """See `swarmpy.util.aio.exception_groups`."""
     product = (path for path in SOURCES if "tests" not in path.relative_to(ROOT).parts)
     assert [relative(path) for path in product if re.search(r"^ *except\*", path.read_text(), re.MULTILINE)] == []
 

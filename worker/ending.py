@@ -16,9 +16,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy import log
-from swarmpy.aio.workarounds import backport_timeout_fix
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util import log
+from swarmpy.util.aio.workarounds import backport_timeout_fix
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.instance import containerd_namespace, read_containerd_instance
 from swarmpy.worker.containerd.types import STOP_GRACE_LABEL, STOP_SIGNAL_LABEL, Process, ProcessStatus

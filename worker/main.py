@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from swarmpy import log as logging
-from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, lock_directory, options, run
-from swarmpy.clock import SystemClock
 from swarmpy.linux import malloc
+from swarmpy.util import log as logging
+from swarmpy.util.bootstrap import startup
+from swarmpy.util.bootstrap.process import exclude_memory_from_core_dumps, lock_directory, options, run
+from swarmpy.util.clock import SystemClock
 
 
 def main() -> int:

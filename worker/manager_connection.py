@@ -9,11 +9,11 @@ from typing import Final, TypeVar
 import grpc
 import grpc.aio
 
-from swarmpy.aio.cancellation import pending_cancellations
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.retry import retry
 from swarmpy.rpc.status import to_error
+from swarmpy.util.aio.cancellation import pending_cancellations
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 CALL_DEADLINE_S: Final = 10.0
 RETRY_S: Final = 0.2

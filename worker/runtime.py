@@ -17,9 +17,6 @@ import grpc.aio
 import msgspec
 import structlog
 
-from swarmpy.addresses import parse_address
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.daemon.cgroups import RECORD as CGROUPS_RECORD
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.needrestart import is_system_service
@@ -27,14 +24,17 @@ from swarmpy.daemon.node_file import DOCKER_CONFIG_DIR, read_node_file
 from swarmpy.daemon.payloads import DIRECTORY as PAYLOADS
 from swarmpy.daemon.publish_drivers import AUTO, NFTABLES
 from swarmpy.daemon.publish_drivers import RECORD as PUBLISHING_RECORD
-from swarmpy.digest import hex_digest
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import proc
 from swarmpy.model.cluster.node import RESOURCE_PREFIX, Capability, NodeDescription
 from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.model.states import Runtime
+from swarmpy.util.addresses import parse_address
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock, until_tick_s
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.instance import read_containerd_instance
@@ -47,6 +47,9 @@ from swarmpy.worker.executor.ports import PortPool, parse_ephemeral_range
 from swarmpy.worker.executor.process import ProcessExecutor
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.executor.task_host_connection import TaskHostConnection
+from swarmpy.worker.host_faults.disk import NodeDisks, probes_for
+from swarmpy.worker.host_faults.monitor import ProgramMonitor
+from swarmpy.worker.host_faults.table import node_programs
 from swarmpy.worker.logs.catalog import LogCatalog
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
@@ -67,9 +70,6 @@ from swarmpy.worker.network.esp.support import encryption_unsupported_reason
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.controller import MeshController
-from swarmpy.worker.programs.disk import NodeDisks, probes_for
-from swarmpy.worker.programs.monitor import ProgramMonitor
-from swarmpy.worker.programs.table import node_programs
 from swarmpy.worker.reserve.guard import keep_reserve
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles, manager_fetcher
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore

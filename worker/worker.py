@@ -25,8 +25,6 @@ from swarmpy.api.v1 import (
     task_access_pb2_grpc,
     upgrades_pb2_grpc,
 )
-from swarmpy.bootstrap.process import raise_open_files_limit
-from swarmpy.clock import Clock
 from swarmpy.daemon import access
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.installation import find_installation
@@ -37,6 +35,8 @@ from swarmpy.rpc.dial import SERVER
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.rpc.server import AuthAndErrorInterceptor, UnavailableServiceHandler, serving
 from swarmpy.security.identity import Identity
+from swarmpy.util.bootstrap.process import raise_open_files_limit
+from swarmpy.util.clock import Clock
 from swarmpy.worker.access.servicer import TaskAccessServicer
 from swarmpy.worker.backup.servicer import NodeBackupsServicer
 from swarmpy.worker.concurrency.fairness import MAX_SHARED_THREADS

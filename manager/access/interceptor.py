@@ -12,10 +12,8 @@ from typing import Any, Final, NoReturn
 import grpc
 import grpc.aio
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
-from swarmpy.clock import Clock, next_poll_time_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit.records import request_targets
 from swarmpy.manager.access.audit.trail import AuditTrail
@@ -28,6 +26,8 @@ from swarmpy.model.states import NodeRole
 from swarmpy.rpc.policy import ANONYMOUS_CREDENTIAL, POLICIES, Audit, Runs, Users, policy_of
 from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY
 from swarmpy.security.names import from_alternative_names
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock, next_poll_time_s
 
 MAX_SOURCE_LENGTH: Final = 100
 CONTACT_INTERVAL_S: Final = 10.0

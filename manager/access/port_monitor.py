@@ -11,13 +11,13 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import node_pb2
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_spec
 from swarmpy.model.cluster.node import Node
+from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
 

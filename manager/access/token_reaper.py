@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.clock import Clock, ClockJumpDetector
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import STACK_DEPLOYS, TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access.users import Token, TokenKind
+from swarmpy.util.clock import Clock, ClockJumpDetector
 
 INTERVAL_S: Final = 600.0
 KEEP_EXPIRED_S: Final = 30 * 86400.0

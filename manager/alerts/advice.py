@@ -6,6 +6,7 @@ import shlex
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
+from swarmpy.compose.vanished_images import find_holder, vanished_cause, vanished_fix
 from swarmpy.manager.alerts.replicas import StuckSlot
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, TASKS
@@ -33,8 +34,7 @@ from swarmpy.model.workload.task import Task
 from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.registry.reference import parse_reference
 from swarmpy.security.server_certificates import format_time
-from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
-from swarmpy.units import human_bytes, human_duration
+from swarmpy.util.units import human_bytes, human_duration
 
 MAX_QUOTE_LENGTH: Final = 400
 """The maximum length of a status text that a cause quotes, in characters."""

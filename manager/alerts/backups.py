@@ -17,7 +17,7 @@ from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupStatus, BackupW
 from swarmpy.model.storage.backup_target import Ownership
 from swarmpy.model.storage.engines import database_mounts
 from swarmpy.model.workload.update_defaults import is_database
-from swarmpy.units import human_duration
+from swarmpy.util.units import human_duration
 
 
 def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:

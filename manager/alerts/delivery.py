@@ -11,10 +11,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.messages import MailMessage, Message, alert_message
 from swarmpy.manager.alerts.policy import next_to_send
@@ -31,8 +28,11 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.alerts.receivers import Alert, AlertReceiver, ReceiverKind
 from swarmpy.model.cluster.cluster import Cluster
-from swarmpy.retry import retry
 from swarmpy.security import sealing
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
+from swarmpy.util.retry import retry
 
 HEARTBEAT_INTERVAL_S: Final = 60.0
 FIRST_RETRY_S: Final = 1.0

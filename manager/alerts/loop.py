@@ -9,8 +9,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
@@ -24,6 +22,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.alerts.receivers import Alert, AlertMute, AlertReceiver, ReceiverKind
 from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.ids import RandomBytes, new_id
 
 CHECK_INTERVAL_S: Final = 2.0
 

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.compose.vanished_images import can_vanish
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
@@ -19,7 +19,7 @@ from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES
 from swarmpy.registry.reference import parse_reference
-from swarmpy.stack.vanished_images import can_vanish
+from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
     from swarmpy.registry.client import RegistryClient

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from swarmpy.compose.named_hosts import named_hosts
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.error_streaks import PORTS, ServerErrors
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.networking.endpoints import AppProtocol
 from swarmpy.model.workload.service import Service
-from swarmpy.stack.named_hosts import named_hosts
 
 _MAX_NAMED: Final = 3
 _OUTAGES: Final = (Condition.REPLICAS_MISSING, Condition.DATA_MISSING, Condition.CONFIRMATION_AWAITED)

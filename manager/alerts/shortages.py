@@ -13,7 +13,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import Condition, Severity
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, ResourceSample, StatsReport
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 DISK_WARNING: Final = 0.85
 DISK_CRITICAL: Final = 0.95

@@ -15,7 +15,6 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.manager.alerts.messages import MailMessage
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint
 from swarmpy.model.alerts.mail import (
@@ -29,6 +28,7 @@ from swarmpy.model.alerts.mail import (
 from swarmpy.model.workload.masking import ValueMasker
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.security.tls_client import client_context
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 
 CONNECT_TIMEOUT_S: Final = 15.0
 SESSION_TIMEOUT_S: Final = 45.0

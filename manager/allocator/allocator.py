@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import OrderedDict
 
-from swarmpy.clock import Clock
 from swarmpy.manager.allocator.transactions import AllocationTransactions
 from swarmpy.manager.allocator.wait_queues import (
     AddressWaiterKind,
@@ -24,6 +23,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.service import Endpoint, Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
 
 
 class Allocator:

@@ -7,8 +7,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.policy.network_requirements import encrypted_networks
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS
@@ -17,6 +15,8 @@ from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.networking.network_keys import rotate_if_due
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 CHECK_INTERVAL_S: Final = 600.0
 """Interval for rechecking the wall clock, which may have jumped."""

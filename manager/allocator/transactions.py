@@ -11,7 +11,6 @@ from dataclasses import dataclass, replace
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.manager.allocator.endpoints import EndpointPools, allocate_endpoint
 from swarmpy.manager.allocator.networks import SINCE_CREATION, AddressShortage, NetworkPools
 from swarmpy.manager.allocator.subnets import allocate_network
@@ -37,6 +36,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
 
 AllocationTransaction = Callable[[Transaction], list[str]]
 """A transaction function that returns the ids of the rows still to be processed."""

@@ -11,7 +11,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
@@ -35,6 +34,7 @@ from swarmpy.model.workload.rollout_progress import (
     stable_version,
 )
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

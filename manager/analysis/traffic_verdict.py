@@ -31,7 +31,7 @@ from swarmpy.manager.policy.rollout_traffic import HANGING_AFTER_S
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.workload.analysis import AnalysisVerdict
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 MAX_SLOW_RATIO: Final = 0.05
 """The latency limit applies to the 95th percentile."""

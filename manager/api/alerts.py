@@ -11,9 +11,7 @@ import msgspec
 
 from swarmpy.api.v1 import alerts_pb2 as pb
 from swarmpy.api.v1 import alerts_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
 from swarmpy.manager.alerts.delivery import seal_headers, seal_url, unseal_endpoint
@@ -48,6 +46,8 @@ from swarmpy.model.validate.alerts import (
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.rpc.convert import to_proto
 from swarmpy.security.tls_client import client_context
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -10,9 +10,7 @@ import grpc.aio
 
 from swarmpy.api.v1 import audit_pb2 as pb
 from swarmpy.api.v1 import audit_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.api.preconditions import checked_request_id
@@ -21,6 +19,8 @@ from swarmpy.manager.store.tables import AUDIT_LOG_HEAD
 from swarmpy.manager.store.watch import CompactedError, next_or_deadline
 from swarmpy.model.access.audit import AuditPage, AuditRecord
 from swarmpy.rpc.convert import pack, unpack
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

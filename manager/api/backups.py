@@ -10,9 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import backups_pb2 as pb
 from swarmpy.api.v1 import backups_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import require_role, unfiltered, visible
 from swarmpy.manager.api.preconditions import checked_request_id
@@ -50,6 +48,8 @@ from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import check_recovery_key, repository_access
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

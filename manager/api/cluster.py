@@ -6,9 +6,7 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, not_found, precondition
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.acme_dns import check_dns_setting, verify_dns_setting
 from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
@@ -25,6 +23,8 @@ from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import new_unlock_key
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 MAX_FORMER_KEYS: Final = 32
 

@@ -7,9 +7,7 @@ from functools import lru_cache
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.cluster import replace_unlock_key
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, NODES, TOKENS
@@ -22,6 +20,8 @@ from swarmpy.security.external_root import validate_external_root
 from swarmpy.security.tokens import root_digest
 from swarmpy.security.unlock_key import new_unlock_key, unlock_key_id
 from swarmpy.security.x509 import RootCaKeyPair, cross_sign, new_root, subject_and_public_key
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_NAMES_SHOWN = 5
 

@@ -8,9 +8,7 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
@@ -23,6 +21,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 T = TypeVar("T", bound=Config | Secret)
 

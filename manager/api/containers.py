@@ -11,7 +11,6 @@ import msgspec
 from swarmpy.api.v1 import attachments_pb2 as pb
 from swarmpy.api.v1 import attachments_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.api.service_checks import resolve_attachments
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -29,6 +28,7 @@ from swarmpy.model.states import NetworkDriver
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.util.clock import Clock
 
 ALLOCATION_TIMEOUT_S: Final = 5.0
 _NO_ADDRESS: Final = "timed out waiting for the managers to allocate an address for the container: try again"

@@ -15,9 +15,7 @@ from typing import Generic, TypeVar
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.acme_dns import verify_new_dns_credentials
 from swarmpy.manager.api.configs_secrets import ConfigOrSecretKind, without_data
@@ -38,6 +36,8 @@ from swarmpy.model.spec.payloads import Payload
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 T = TypeVar("T", bound=Config | Secret)
 

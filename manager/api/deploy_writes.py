@@ -7,9 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.authentication import deploy_author
 from swarmpy.manager.access.caller import acting_as
 from swarmpy.manager.access.visibility import unfiltered
@@ -38,6 +36,8 @@ from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.workload.service import RegistryAuth, Service
 from swarmpy.model.workload.verdict import Baseline
 from swarmpy.rpc.policy import PACKAGE
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_WARNINGS: Final = 200
 """The most warnings that a deploy stores, so that its row stays small."""

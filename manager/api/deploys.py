@@ -8,9 +8,7 @@ from typing import Any, Final
 from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.api.v1 import deploys_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.preconditions import checked_request_id
@@ -36,6 +34,8 @@ from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, De
 from swarmpy.model.workload.service import SourceRevision
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

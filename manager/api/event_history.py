@@ -15,7 +15,6 @@ import structlog
 
 from swarmpy.api.v1 import events_pb2 as pb
 from swarmpy.api.v1 import events_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.stacks import owning_stack, stack_of_service
 from swarmpy.manager.api.event_buffer import EventBuffer
@@ -52,7 +51,8 @@ from swarmpy.model.reports.detailed_events import (
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.reports.object_events import object_event
 from swarmpy.model.workload.task import Task
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

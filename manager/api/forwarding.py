@@ -17,7 +17,6 @@ import grpc.aio
 import tenacity
 from google.protobuf.message import Message
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, NotLeaderError, Problem, SwarmError, precondition
 from swarmpy.manager.api.service_checks import check_feature_levels
 from swarmpy.manager.store.view import StoreView, get_cluster
@@ -28,6 +27,7 @@ from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CODE_KEY, CREDENTIAL_KEY, SOURCE_KEY, STALE_KEY, to_error
+from swarmpy.util.clock import Clock
 
 T = TypeVar("T")
 

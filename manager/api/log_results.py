@@ -13,10 +13,10 @@ from typing import Final, Protocol
 import msgspec
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.logs.search import FoundLine, LoggedTask, LogPage
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 REPLY_TIMEOUT_S: Final = 10.0
 RECONNECT_TIMEOUT_S: Final = 5.0

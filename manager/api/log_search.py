@@ -17,9 +17,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2, dispatcher_pb2, logs_pb2_grpc
 from swarmpy.api.v1 import logs_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.log_results import MAX_LAST_BYTES, Entry, NodeLogRequests, NodeResult, last_entries, merge
 from swarmpy.manager.api.log_subject import LogSubject, TaskTracker
@@ -50,6 +48,8 @@ from swarmpy.model.logs.search import (
 from swarmpy.model.workload.hook import hook_job_name
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_REF_CHARACTERS: Final = 256
 _STDERR: Final = 2

@@ -21,7 +21,7 @@ from swarmpy.model.logs.search import LoggedTask, LogQuery
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task, sanitize_text
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 LAST_LINE_BYTES: Final = 300
 LAST_LINES_TIMEOUT_S: Final = 3.0

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.manager.mesh import requests
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.networking.mesh import MeshImpact, MeshSpec
+from swarmpy.util.clock import Clock
 
 
 class MeshApi:

@@ -7,9 +7,7 @@ from collections.abc import Sequence
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import check_creation
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import visible
@@ -26,6 +24,8 @@ from swarmpy.model.networking.subnets import parse_range, range_contains, ranges
 from swarmpy.model.validate import validate_network_spec
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 
 class NetworksApi:

@@ -7,7 +7,6 @@ from collections.abc import Callable, Sequence
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import InvalidSpecError, SwarmError, precondition
 from swarmpy.manager.api.absences import check_no_only_copy_may_run, set_absence
 from swarmpy.manager.api.containers import delete_node_attachments
@@ -34,6 +33,7 @@ from swarmpy.model.states import NodeRole
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.validate import validate_node_spec
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
 
 DemotionCheck = Callable[[Node, StoreView], SwarmError | None]
 """Returns the error that prevents demoting a manager node in the current state; None if it can be demoted."""

@@ -9,7 +9,6 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import operations_pb2 as pb
 from swarmpy.api.v1 import operations_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
@@ -35,6 +34,7 @@ from swarmpy.model.reports.operation import Operation, OperationKind
 from swarmpy.model.states import Availability
 from swarmpy.model.storage.backup import BackupWork
 from swarmpy.rpc.convert import fill
+from swarmpy.util.clock import Clock
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -10,7 +10,6 @@ import msgspec
 from swarmpy.api.v1 import payloads_pb2 as pb
 from swarmpy.api.v1 import payloads_pb2_grpc
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.policy.routes import find_dns_secret
 from swarmpy.manager.store.data_key import ensure_data_key
@@ -23,6 +22,7 @@ from swarmpy.model.spec.payloads import file_references, unpinned
 from swarmpy.model.spec.secret import Secret
 from swarmpy.model.spec.service_spec import FileReference, ServiceSpec, TaskSpec
 from swarmpy.security import sealing
+from swarmpy.util.ids import RandomBytes
 
 T = TypeVar("T", bound=Config | Secret)
 

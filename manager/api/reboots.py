@@ -7,7 +7,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.membership.restarts import require_unlock_key
@@ -19,6 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import MAX_NODES
+from swarmpy.util.clock import Clock
 
 
 class RebootsApi:

@@ -15,12 +15,12 @@ from typing import Any
 import grpc
 import grpc.aio
 
-from swarmpy.aio.cancellation import race
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
 from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import ANY_LEADER, RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
+from swarmpy.util.aio.cancellation import race
 
 
 class NodeRelayInterceptor(grpc.aio.ServerInterceptor):

@@ -1,7 +1,7 @@
 """Checks that refuse a spec if data would be hidden (see `hidden_data.py`) or get a second writer.
 
 The checks look at one spec at a time, so they also cover
-`docker stack deploy`. The checks in `swarmpy/stack/renames.py` look at the whole stack file.
+`docker stack deploy`. The checks in `swarmpy/compose/renames.py` look at the whole stack file.
 """
 
 from __future__ import annotations

@@ -7,12 +7,9 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1 import restores_pb2 as pb
 from swarmpy.api.v1 import restores_pb2_grpc, transfers_pb2
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.backups import target_of_volume
 from swarmpy.manager.api.deploys import shown_deploy
@@ -40,6 +37,9 @@ from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -10,7 +10,6 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
@@ -44,6 +43,7 @@ from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
+from swarmpy.util.clock import Clock
 
 MAX_SERVICES_PER_TRANSACTION: Final = 12
 """Restoring a service writes up to 14 rows, counting the versions that leave its history."""

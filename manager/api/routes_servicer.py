@@ -8,7 +8,6 @@ import msgspec
 
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.api.v1 import edge_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
@@ -26,6 +25,7 @@ from swarmpy.model.networking.certificate import INTERNAL_ROOT
 from swarmpy.model.networking.route import EdgeSpec, TlsMode
 from swarmpy.model.networking.route_status import EdgeNodeStatus, RouteListing
 from swarmpy.rpc.convert import pack
+from swarmpy.util.clock import Clock
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -11,9 +11,7 @@ from swarmpy import __version__
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid, precondition
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.advice import issue_for
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
@@ -60,6 +58,8 @@ from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import NodeVerdict
 from swarmpy.rpc.convert import fill, from_proto, pack, to_proto
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -8,9 +8,7 @@ from functools import partial
 import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.admission import confine_spec
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.backup_checks import unsaved_update_warnings
@@ -52,6 +50,8 @@ from swarmpy.model.workload.failures import count_restarts
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion, SourceRevision, version_id
 from swarmpy.model.workload.verdict import Baseline
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 
 class ServicesApi:

@@ -7,10 +7,10 @@ from collections.abc import AsyncGenerator
 from typing import Final
 
 from swarmpy import __version__
+from swarmpy.backup.snapshot.format import SnapshotEncoder, SnapshotHeader
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.view import find_cluster
-from swarmpy.snapshot.format import SnapshotEncoder, SnapshotHeader
 
 CHUNK_BYTES: Final = 1024 * 1024
 

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import sso_pb2 as pb
 from swarmpy.api.v1 import sso_pb2_grpc
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import check_version, checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named
 from swarmpy.manager.api.sso_logins import SsoLogins, secret_purpose
@@ -24,6 +23,7 @@ from swarmpy.model.validate.sso import normalize_issuer
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security import sealing
 from swarmpy.security.tls_client import client_context
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

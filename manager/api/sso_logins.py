@@ -6,9 +6,7 @@ import dataclasses
 from typing import Any, Final
 
 from swarmpy.api.v1 import sso_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.sso.http import IssuerHttp
@@ -22,9 +20,11 @@ from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.access.sso import CI_SESSION_TTL_S, Issuer, IssuerKind, IssuerSpec
 from swarmpy.model.access.users import Token, TokenKind
 from swarmpy.model.validate.sso import is_secure_url
-from swarmpy.rate_limit import RateLimiter
 from swarmpy.security import sealing
 from swarmpy.security.pkce import is_verifier, nonce_of
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
+from swarmpy.util.rate_limit import RateLimiter
 
 BASE_SCOPES: Final = ("openid", "profile", "email")
 LOGIN_BURST: Final = 200

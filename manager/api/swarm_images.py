@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.admission import may_run_on_managers
 from swarmpy.manager.access.caller import current_caller
@@ -31,6 +30,7 @@ from swarmpy.model.deploys.quota import quota_on
 from swarmpy.model.spec.swarm_image import DEFAULT_QUOTA_BYTES, DOMAIN, ImageBlob, SwarmImage, SwarmImageStatus
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient

@@ -10,13 +10,13 @@ import structlog
 
 from swarmpy.api.v1 import access_pb2 as pb
 from swarmpy.api.v1 import access_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.forwarding import LeaderForwarder
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access.users import TokenUse
+from swarmpy.util.clock import Clock
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -7,9 +7,7 @@ from typing import Any, Final
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid, not_found, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.store.interface import ApiStore
@@ -35,6 +33,8 @@ from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.model.workload.service import version_id
 from swarmpy.rpc.convert import fill
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_VOLUMES_PER_REQUEST: Final = 20
 

@@ -9,7 +9,6 @@ import msgspec
 
 from swarmpy.api.v1 import upgrades_pb2 as pb
 from swarmpy.api.v1 import upgrades_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.store.interface import ApiStore
@@ -18,6 +17,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.upgrades import requests
 from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeAction, UpgradeArchive
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.util.clock import Clock
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -9,10 +9,7 @@ import msgspec
 
 from swarmpy.api.v1 import access_pb2 as pb
 from swarmpy.api.v1 import access_pb2_grpc, control_pb2
-from swarmpy.clock import Clock
-from swarmpy.digest import is_hex_digest
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.access.authentication import grants_of
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
@@ -28,6 +25,9 @@ from swarmpy.model.validate.access import check_name, normalize_grants
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.security.user_certificates import csr_key_digest, issue_user_certificate
 from swarmpy.security.x509 import RootCaKeyPair
+from swarmpy.util.clock import Clock
+from swarmpy.util.digest import is_hex_digest
+from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

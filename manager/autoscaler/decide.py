@@ -15,7 +15,7 @@ from swarmpy.manager.autoscaler.load import CpuLoad, ServiceLoad, TrafficLoad
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.workload.service import Service
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 TOLERANCE: Final = 0.1
 """How far the load may exceed the target before replicas are added."""

@@ -10,7 +10,6 @@ from typing import Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.manager.autoscaler.decide import ReplicaChange, ServiceScaler
 from swarmpy.manager.autoscaler.load import CpuLoad, CpuMeter, ServiceLoad, sum_traffic
 from swarmpy.manager.stats.samples import NodeStatsSample
@@ -19,6 +18,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.spec.autoscaling import ScalingDecision
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 CHECKS_PER_REPORT: Final = 5
 """Nodes report at different moments, so the load is checked several times in each of their periods."""

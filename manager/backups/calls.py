@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from msgspec.structs import replace
 
+from swarmpy.backup.restic.bucket import check_bucket_exists
+from swarmpy.backup.restic.lock import RepositoryLock
+from swarmpy.backup.restic.repository import Repository, Write, open_repository
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.backups.images import HeldImage, save_images
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, SavedBackup
 from swarmpy.model.storage.backup_history import OwnerRecord
 from swarmpy.model.storage.backup_target import RepositoryAccess
-from swarmpy.restic.bucket import check_bucket_exists
-from swarmpy.restic.lock import RepositoryLock
-from swarmpy.restic.repository import Repository, Write, open_repository
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient

@@ -9,7 +9,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.backup.restic.repository import Repository
+from swarmpy.backup.restic.snapshots import Bundle
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups.images import Connect, bundles_by_digest, restore_image
 from swarmpy.manager.backups.targets import all_targets, unseal_access
@@ -18,9 +19,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS
 from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.storage.backup_target import BackupTarget, RepositoryAccess
-from swarmpy.restic.repository import Repository
-from swarmpy.restic.snapshots import Bundle
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.clock import Clock
 
 LIST_MAX_AGE_S: Final = 60.0
 """How long a target's list of image backups is cached, since an image without a backup is requested repeatedly."""

@@ -15,15 +15,15 @@ from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from swarmpy.backup.restic.process import CHUNK_BYTES
+from swarmpy.backup.restic.repository import Repository, Write
+from swarmpy.backup.restic.snapshots import Bundle
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.manager.policy.swarm_images import image_uses, ready_holders
 from swarmpy.manager.store.tables import SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
-from swarmpy.restic.process import CHUNK_BYTES
-from swarmpy.restic.repository import Repository, Write
-from swarmpy.restic.snapshots import Bundle
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient

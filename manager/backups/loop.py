@@ -10,8 +10,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
@@ -31,6 +29,8 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import WALL_POLL_INTERVAL_S, Clock
 
 MAX_ERROR_LENGTH: Final = 1000
 MAX_NODE_WAIT_S: Final = 20.0

@@ -18,7 +18,6 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, foreign_repository_problem, is_named_after
@@ -31,6 +30,7 @@ from swarmpy.model.storage.backup import BackupPoint, BackupStatus
 from swarmpy.model.storage.backup_history import current_owner, next_record, without_other_swarms
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership, RepositoryAccess, TargetAccess
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.clock import Clock
 
 
 async def claim_target(

@@ -21,7 +21,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.backoff import exponential_s
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
@@ -34,6 +33,7 @@ from swarmpy.model.spec.schedule import is_too_far_ahead, next_run_after
 from swarmpy.model.spec.service_spec import Schedule
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import TRIAL_PARTS, BackupStatus, BackupWork, SavedBackup, WorkStatus
+from swarmpy.util.backoff import exponential_s
 
 MAX_JOBS: Final = {BackupWork.BACKUP: 8, BackupWork.TRIAL: 2}
 MAX_JOBS_PER_NODE: Final = {BackupWork.BACKUP: 2, BackupWork.TRIAL: 1}

@@ -7,9 +7,9 @@ from typing import Final, TypeVar
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.reasons import Reason
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 DELAYS_S: Final = (5.0, 10.0, 20.0, 30.0)
 """The delays between attempts to reach an SFTP backup target.

@@ -8,9 +8,7 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.backups import loader
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.reconnect import reconnecting
@@ -26,6 +24,8 @@ from swarmpy.model.storage.volume_transfer import VolumeTransfer, staging_labels
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.reasons import Reason
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 LOADER_START_TIMEOUT_S: Final = 600.0
 """How long the task that loads a dump may take to become healthy, including the pull of its image."""

@@ -5,7 +5,6 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.tables import BACKUP_TARGETS
 from swarmpy.manager.store.transaction import Transaction
@@ -13,6 +12,7 @@ from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership, TargetAccess
 from swarmpy.rpc.convert import pack, unpack
 from swarmpy.security.sealing import seal, unseal
+from swarmpy.util.ids import RandomBytes
 
 
 def all_targets(view: StoreView) -> list[BackupTarget]:

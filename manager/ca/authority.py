@@ -5,9 +5,7 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass, replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import node_removed, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.ca.join_tokens import check_join_token, count_use
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
@@ -21,6 +19,8 @@ from swarmpy.security.identity import BACKDATE_S
 from swarmpy.security.issuer import current_issuer
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import validity
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 
 @dataclass(frozen=True)

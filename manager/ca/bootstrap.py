@@ -13,19 +13,19 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import Address
-from swarmpy.aio.cancellation import accept_connection
-from swarmpy.aio.workarounds import abort
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.ca.authority import CertificateAuthority, IssuedNodeCertificate
 from swarmpy.model.states import Availability
-from swarmpy.rate_limit import RateLimiter
 from swarmpy.rpc.bootstrap import read_frame, write_frame
 from swarmpy.security.identity import Identity
 from swarmpy.security.tls_server import server_context
+from swarmpy.util.addresses import Address
+from swarmpy.util.aio.cancellation import accept_connection
+from swarmpy.util.aio.workarounds import abort
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 log = structlog.get_logger()
 

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.digest import hex_digest, is_hex_digest
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.manager.store.tables import JOIN_TOKENS
 from swarmpy.manager.store.transaction import Transaction
@@ -16,6 +15,7 @@ from swarmpy.model.access.join_token import MAX_JOIN_TOKENS, MAX_TTL_S, MAX_USES
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.states import NodeRole
 from swarmpy.security.tokens import parse_token, tokens_equal
+from swarmpy.util.digest import hex_digest, is_hex_digest
 
 RETRY_WINDOW_S: Final = 600.0
 """How long a used-up token is still recognized, so that its last node can retry a join whose response was lost."""

@@ -7,8 +7,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.manager.store.transaction import Transaction
@@ -18,6 +16,8 @@ from swarmpy.model.cluster.cluster import Cluster, JoinTokens, NextRoot, RootCA
 from swarmpy.model.cluster.rotation import all_locked_by, nodes_needing_certificate
 from swarmpy.security.tokens import new_token
 from swarmpy.security.unlock_key import unlock_key_id
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 log = structlog.get_logger()
 

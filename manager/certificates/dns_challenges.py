@@ -15,8 +15,6 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
 from swarmpy.manager.certificates.dns_provider import DnsAccess, DnsAction, DnsRequest, DnsRunner
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.rows import next_failure, read_secret
@@ -27,6 +25,8 @@ from swarmpy.manager.store.tables import CERTIFICATES, DNS_ZONES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.networking.certificate import ChallengeRecord, DnsZone
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

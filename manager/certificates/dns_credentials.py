@@ -7,7 +7,7 @@ from ipaddress import ip_address
 from typing import Final, NamedTuple
 
 from swarmpy.manager.certificates.errors import IssuanceError
-from swarmpy.parsing.encodings import decode_text
+from swarmpy.util.encodings import decode_text
 
 MAX_BYTES: Final = 16_384
 _OPTION: Final = re.compile(r"([A-Za-z][\w-]*)\s*=\s*([^=\s].*)")  # a token in base64 has = only at its end

@@ -16,11 +16,11 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from swarmpy.aio.processes import run_process
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.model.networking.route import AcmeDnsSpec
 from swarmpy.security.tls_client import fallback_bundle
+from swarmpy.util.aio.processes import run_process
 
 CHECK_PROVIDER: Final = "check that the DNS provider is up, and that every manager can reach it"
 _INHERITED: Final = re.compile(r"SSL_CERT_(FILE|DIR)|REQUESTS_CA_BUNDLE|(HTTPS?|NO)_PROXY", re.IGNORECASE)

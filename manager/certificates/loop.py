@@ -10,9 +10,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.orders import AcmeOrders, acme_settings
@@ -44,6 +42,8 @@ from swarmpy.model.networking.certificate import INTERNAL_ROOT, IssuerKey
 from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import RootCaKeyPair, validity
+from swarmpy.util.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
+from swarmpy.util.ids import RandomBytes
 
 MAX_CONCURRENT_ORDERS: Final = 4
 PORT_POLL_S: Final = 1.0

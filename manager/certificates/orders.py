@@ -11,10 +11,7 @@ from typing import Final, Protocol, TypeVar, cast
 import msgspec
 import structlog
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.acme_api import AcmeApi, AcmeSettings, RenewalWindow
 from swarmpy.manager.certificates.dns_challenges import DnsChallenges
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
@@ -46,6 +43,9 @@ from swarmpy.model.networking.certificate import (
 from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import ServerCertificate, parse_bundle
 from swarmpy.security.x509 import new_key_pem
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes
 
 log = structlog.get_logger()
 

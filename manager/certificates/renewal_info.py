@@ -10,7 +10,6 @@ from functools import partial
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import NeededCertificate
@@ -29,6 +28,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.networking.certificate import Certificate
 from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.x509 import valid_from
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

@@ -9,7 +9,6 @@ from typing import Any
 
 import msgspec
 
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.schedule import MAX_RETRY_AFTER_S, is_order_stuck, retry_delay_s
 from swarmpy.manager.policy.routes import find_secret
@@ -20,6 +19,7 @@ from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.networking.certificate import Certificate, IssuanceFailure
 from swarmpy.security import sealing
 from swarmpy.security.server_certificates import ServerCertificate
+from swarmpy.util.ids import RandomBytes
 
 
 def update_row(tx: Transaction, host: str, **fields: Any) -> None:

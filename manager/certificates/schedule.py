@@ -6,7 +6,6 @@ import math
 from collections.abc import Collection, Container
 from typing import Final
 
-from swarmpy.backoff import exponential_s
 from swarmpy.manager.certificates.acme_api import RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.needs import ACME_PREFIX, NeededCertificate
@@ -14,6 +13,7 @@ from swarmpy.model.networking.certificate import Certificate, IssuanceFailure, P
 from swarmpy.model.networking.route import TlsMode
 from swarmpy.security import x509
 from swarmpy.security.server_certificates import CLOCK_SKEW_S
+from swarmpy.util.backoff import exponential_s
 
 HOUR_S: Final = 3600.0
 DAY_S: Final = 24 * HOUR_S

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.deploys import adoptions
 from swarmpy.manager.store.store import Store
@@ -21,6 +20,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.deploys.adoption import TRANSFER_ID, Adoption, AttemptPhase, SurveyQuery
 from swarmpy.model.storage.volume_copy import VolumeCopy
+from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient

@@ -19,6 +19,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import (
+    RESTART_TIMEOUT_S,
+    STOP_MARGIN_S,
+    DeployAction,
+    DeployStep,
+    must_not_overlap,
+    without_ports,
+)
 from swarmpy.manager.alerts.outages import waits_of
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed
 from swarmpy.manager.deploys import backing_up, regressions
@@ -39,14 +47,6 @@ from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
 from swarmpy.model.workload.run_once import runs_once
 from swarmpy.model.workload.service import Service
-from swarmpy.stack.plan import (
-    RESTART_TIMEOUT_S,
-    STOP_MARGIN_S,
-    DeployAction,
-    DeployStep,
-    must_not_overlap,
-    without_ports,
-)
 
 _KINDS: Final = {
     DeployAction.CREATE: DeployEventKind.CREATED,

@@ -17,6 +17,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import STOP_MARGIN_S, DeployAction, takes_data
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
@@ -42,8 +43,7 @@ from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
-from swarmpy.stack.plan import STOP_MARGIN_S, DeployAction, takes_data
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 
 def next_step(state: DeployState) -> Step | None:

@@ -11,7 +11,6 @@ from typing import Final, Protocol
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys import applying, restoring, undoing
 from swarmpy.manager.deploys.ordering import is_stack_empty
@@ -28,6 +27,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.deploys.deploy_run import DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.util.clock import Clock
 
 INTERVAL_S: Final = 1.0
 """Results depend on tasks and on time, so the loop polls while any deploy is unfinished."""

@@ -18,7 +18,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
@@ -42,6 +41,7 @@ from swarmpy.model.deploys.stack_deploy import (
 )
 from swarmpy.model.states import UpdateState
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
 
 REMOVED_MESSAGE: Final = "the stack was removed or deployed again during this deploy: see `swarmpy stack ls`"
 _STACK_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.STACK)

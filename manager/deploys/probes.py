@@ -8,10 +8,10 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Coroutine
 
-from swarmpy.aio.http_probe import http_get
 from swarmpy.manager.deploys.steps import Probe
 from swarmpy.model.networking.endpoints import SmokeTest
 from swarmpy.model.workload.smoke_test import NO_RESPONSE, has_responded
+from swarmpy.util.aio.http_probe import http_get
 
 SendRequest = Callable[[SmokeTest, float], Coroutine[object, object, int]]
 """Sends a request to its `reference_address` with a timeout in seconds, and returns its status."""

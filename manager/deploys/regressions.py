@@ -23,6 +23,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.deploys.results import unfinished_predecessors
 from swarmpy.manager.deploys.steps import DeployState, Probe, Step, undoing, with_run
@@ -49,7 +50,6 @@ from swarmpy.model.states import Runtime
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.smoke_test import has_responded
 from swarmpy.model.workload.verdict import Baseline
-from swarmpy.stack.plan import DeployAction, DeployStep
 
 FAILING_S: Final = 30.0
 """How long a route or published port must keep failing, while no service is starting, for the deploy to fail."""

@@ -19,6 +19,7 @@ from functools import partial
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import RESTART_TIMEOUT_S
 from swarmpy.manager.deploys.applying import is_ready
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
@@ -34,7 +35,6 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.storage.restore_point import DataRestore
 from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 from swarmpy.model.workload.task import Task
-from swarmpy.stack.plan import RESTART_TIMEOUT_S
 
 
 def next_step(state: DeployState) -> Step:

@@ -7,6 +7,8 @@ from collections.abc import Iterator, Sequence
 import msgspec
 from msgspec.structs import replace
 
+from swarmpy.compose.order import StackService
+from swarmpy.compose.plan import deploy_digest, deploy_order
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.ordering import check_no_later, supersede_running
@@ -28,8 +30,6 @@ from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import is_helper
-from swarmpy.stack.order import StackService
-from swarmpy.stack.plan import deploy_digest, deploy_order
 
 
 def stage_services(

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import DeployAction, DeployStep, plan_service
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, ServiceResult, find_service, finished, judge_service
 from swarmpy.manager.policy.restored_policy import newest_payload
 from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES, TASKS
@@ -23,7 +24,6 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.verdict import Baseline
-from swarmpy.stack.plan import DeployAction, DeployStep, plan_service
 
 MAX_WAIT_S: Final = 86_400.0
 """How long a deploy waits before it fails. A wait for a user's decision has no limit."""

@@ -19,6 +19,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import STOP_MARGIN_S, takes_data
 from swarmpy.manager.deploys.regressions import failing_entry_points, probe_working
 from swarmpy.manager.deploys.results import superseded_spec
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
@@ -36,7 +37,6 @@ from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.template import lasting_template
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
-from swarmpy.stack.plan import STOP_MARGIN_S, takes_data
 
 _RETURNED: Final = (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED)
 _UNMOVED: Final = (DeployEventKind.KEPT, DeployEventKind.RETRIED, DeployEventKind.RELEASED)

@@ -13,7 +13,6 @@ from typing import Final, NamedTuple, NoReturn
 import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.manager.dispatcher.handshake import Handshake
 from swarmpy.manager.dispatcher.session import WorkerSession
@@ -25,6 +24,7 @@ from swarmpy.model.cluster.node import CloneState, Node, NodeClone
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 MAX_PROBE_WAIT_S: Final = 4.0
 """How long a new boot waits for the node's open session to reply. That session is usually dead."""

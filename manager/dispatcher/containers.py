@@ -7,10 +7,10 @@ container id, which is unique; the container's other names are aliases.
 from __future__ import annotations
 
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.ids import short_id
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.endpoints import Backend, Neighbour, ServiceEndpoint, ServiceNetwork
 from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.util.ids import short_id
 
 
 def is_up(row: ContainerAttachment, node: Node) -> bool:

@@ -11,7 +11,6 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, NotLeaderError, SwarmError, node_removed, precondition
 from swarmpy.manager.dispatcher.assignments import TaskTemplateCache, tasks_with_new_restart_policy
 from swarmpy.manager.dispatcher.clones import refused_error
@@ -56,6 +55,7 @@ from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.model.old_formats import node_absence
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

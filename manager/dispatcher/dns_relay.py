@@ -7,12 +7,12 @@ from typing import Final
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.task import Task
+from swarmpy.util.ids import RandomBytes, new_id
 
 QUERY_TIMEOUT_S: Final = 8.0
 

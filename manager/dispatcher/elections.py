@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 MAX_HOLD_S: Final = 2.0
 """How long new sessions may be kept waiting, from the start of an election. A manager without a leader for longer may

@@ -16,7 +16,6 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.dispatcher.handshake import Handshake
 from swarmpy.manager.dispatcher.session import WorkerSession
@@ -43,6 +42,7 @@ from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.storage.volume_copy import VolumeReport
 from swarmpy.model.workload.task import Task, sanitize_text
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
 
 CHECK_INTERVAL_S: Final = 1.0
 MAX_DIFFERENCES: Final = 1000

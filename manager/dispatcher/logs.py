@@ -13,13 +13,13 @@ import msgspec
 from swarmpy.api.v1 import control_pb2
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import SwarmError
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.logs.position import START_OF_LOG, LogCursor
 from swarmpy.model.logs.search import LogQuery, LogSelector
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_QUEUED_CHUNKS: Final = 64
 READER_TIMEOUT_S: Final = 2.0

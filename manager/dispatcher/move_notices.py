@@ -12,13 +12,13 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import ECHO_PORT
-from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import address_family
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.networking.ping import MoveNotice
 from swarmpy.security.identity import Identity
+from swarmpy.util.addresses import ECHO_PORT
+from swarmpy.util.clock import Clock
 
 INTERVAL_S: Final = 2.0
 DURATION_S: Final = 900.0

@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -15,6 +14,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.absence import awaits_confirmation
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
 
 ORPHAN_AFTER_S: Final = 24 * 3600.0
 SCAN_INTERVAL_S: Final = 60.0

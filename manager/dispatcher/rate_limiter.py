@@ -11,12 +11,12 @@ import asyncio
 from collections import OrderedDict
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.manager.dispatcher.session import WorkerSession
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
 
 BURST_MESSAGES: Final = 1000
 """Burst size of the token bucket, in messages."""

@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 
 MAX_UNTHROTTLED_NODES: Final = 100
 """This many nodes can reconnect without pausing other work."""

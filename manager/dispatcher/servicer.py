@@ -12,9 +12,7 @@ import msgspec
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, node_removed, precondition
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.dispatcher.clones import CloneGuard, LeaderMachine
 from swarmpy.manager.dispatcher.dispatcher import Dispatcher
 from swarmpy.manager.dispatcher.halt import HaltGuard
@@ -38,6 +36,8 @@ from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.workload.task import TaskStatus, sanitize_text
 from swarmpy.rpc.convert import from_proto
 from swarmpy.security.names import CertificateSubject
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 PROTOCOL: Final = 1
 HELLO_DEADLINE_S: Final = 10.0

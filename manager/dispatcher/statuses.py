@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.manager.policy.quotes import QuoteMasker
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
@@ -20,6 +19,7 @@ from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.failures import record_status
 from swarmpy.model.workload.task import Task, TaskStatus
+from swarmpy.util.clock import Clock
 
 MAX_QUEUED_BYTES: Final = 32 << 20
 """The size limit of the queue of task status reports. When it is full, each worker's next batch waits outside it."""

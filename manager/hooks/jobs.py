@@ -21,7 +21,7 @@ from swarmpy.model.workload.rollout_progress import requested_action, rollout_st
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 
 def is_running(service: Service) -> bool:

@@ -10,8 +10,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.hooks import jobs
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.store import Store
@@ -20,6 +18,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 POLL_INTERVAL_S: Final = 0.5
 """How often timeouts and stopping tasks are checked, while a hook is due or running."""

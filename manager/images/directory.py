@@ -6,7 +6,6 @@ import random
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from swarmpy.addresses import Address
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
 from swarmpy.errors import Code, SwarmError
@@ -18,6 +17,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.states import NodeRole
+from swarmpy.util.addresses import Address
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 

@@ -9,7 +9,7 @@ from swarmpy.manager.store.tables import NODES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.spec.swarm_image import SwarmImage, is_swarm_image, stored_bytes
 from swarmpy.registry.platforms import Platform, normalize_platform, rank_platform
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 MAX_IMAGES_PER_STACK: Final = 500
 _HOW_TO_FREE: Final = "remove some with `swarmpy image rm --swarm`"

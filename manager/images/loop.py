@@ -10,8 +10,6 @@ from typing import Any, Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.images import plan
 from swarmpy.manager.policy.swarm_images import image_uses
@@ -22,6 +20,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.swarm_image import SwarmImage
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 10.0
 """Services are polled instead of watched, because they change often and affect only when an image expires."""

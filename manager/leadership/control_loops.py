@@ -13,14 +13,14 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.aio.exception_groups import leaf_exceptions, most_severe_exception
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.leadership.loop_failure import is_log_full_error
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.types import LeadershipStatus
+from swarmpy.util.aio.exception_groups import leaf_exceptions, most_severe_exception
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 log = structlog.get_logger()
 

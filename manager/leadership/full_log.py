@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.alerts.shortages import DISK_CRITICAL
 from swarmpy.manager.membership.group import RaftGroup, responsive_members
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
@@ -19,6 +18,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import DiskSample, StatsReport
+from swarmpy.util.clock import Clock, until_tick_s
 
 POLL_INTERVAL_S: Final = 1.0
 

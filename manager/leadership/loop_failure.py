@@ -6,11 +6,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.aio.exception_groups import leaf_exceptions
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.group import active_members
 from swarmpy.manager.raft.types import RaftRole, RaftStatus
+from swarmpy.util.aio.exception_groups import leaf_exceptions
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

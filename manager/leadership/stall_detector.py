@@ -11,8 +11,8 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.raft.types import NO_MEMBER, LeadershipStatus, RaftStatus
+from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
 

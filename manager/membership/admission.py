@@ -9,7 +9,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.manager.membership.group import RaftGroup, member_ids_of, removal_blocker
 from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, MembershipChangeEntry, RaftRole
@@ -19,7 +18,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec, with_spec
 from swarmpy.model.states import NodeRole
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 log = structlog.get_logger()
 

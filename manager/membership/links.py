@@ -27,7 +27,6 @@ import structlog
 
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc, node_pb2, node_pb2_grpc
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.manager.membership.group import RaftGroup, active_members, responsive_members
 from swarmpy.manager.membership.hand_over import TRANSFER_PAUSE_S, can_take_over, hand_over
 from swarmpy.manager.membership.loop import LONE_POLL_INTERVAL_S
@@ -35,6 +34,7 @@ from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.cluster.node import Node
+from swarmpy.util.clock import Clock, until_tick_s
 
 # ruff: noqa: N802  # the method has the name that the proto gives it
 

@@ -8,7 +8,6 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.group import RaftGroup, active_members, demoted_members, member_ids_of
 from swarmpy.manager.membership.plan import (
@@ -32,6 +31,7 @@ from swarmpy.manager.store.view import find_cluster, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.cluster.node import Node, with_spec
 from swarmpy.model.cluster.upgrade import UPGRADE_ID
+from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
 

@@ -13,10 +13,7 @@ import tenacity
 
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.raft.driver import bootstrap
 from swarmpy.manager.raft.log import storage
@@ -30,6 +27,9 @@ from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import write_atomic
+from swarmpy.util.ids import RandomBytes, new_id
 
 log = structlog.get_logger()
 

@@ -9,7 +9,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.manager.membership.group import RaftGroup
 from swarmpy.manager.mesh import conversion
 from swarmpy.manager.reboots.loop import POLL_INTERVAL_S
@@ -22,6 +21,7 @@ from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.networking.ping import PingResult
+from swarmpy.util.clock import Clock
 
 _log: Final = structlog.get_logger()
 

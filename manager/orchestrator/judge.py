@@ -65,7 +65,7 @@ from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import RECOVERY_WAIT_S, Symptom, VerdictState, VersionVerdict
 from swarmpy.reasons import COMMAND_REASONS, Reason
-from swarmpy.units import human_duration
+from swarmpy.util.units import human_duration
 
 STEADY_S: Final = 50.0
 """How long a crash loop, or listening on the wrong port, must last before the version is judged bad. A program may open

@@ -12,8 +12,6 @@ from typing import Final, TypeVar
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock, ClockJumpDetector, next_poll_time_s
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.orchestrator.actions import Action, SlotActions
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply, with_outcomes
 from swarmpy.manager.orchestrator.history import creation_order, tasks_in_slot
@@ -42,6 +40,8 @@ from swarmpy.model.workload.service import MemberWait, Service
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
+from swarmpy.util.clock import Clock, ClockJumpDetector, next_poll_time_s
+from swarmpy.util.ids import RandomBytes, new_id
 
 T = TypeVar("T")
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.manager.policy.history import kept_specs
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
@@ -14,6 +13,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.spec.payloads import file_references, split_payload_id
 from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.util.clock import Clock
 
 SCAN_DELAY_S: Final = 1.0
 """Pause between scans, which take several milliseconds with thousands of services."""

@@ -7,7 +7,6 @@ from collections.abc import Iterable
 
 import structlog
 
-from swarmpy.clock import Clock, ClockJumpDetector, next_poll_time_s
 from swarmpy.manager.orchestrator.due_runs import start_due_run
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
@@ -15,6 +14,7 @@ from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock, ClockJumpDetector, next_poll_time_s
 
 _log = structlog.get_logger()
 

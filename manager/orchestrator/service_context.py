@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from swarmpy.clock import JUMP_THRESHOLD_S
 from swarmpy.manager.orchestrator.data_facts import DataFacts, UnsavedFilesLookup
 from swarmpy.manager.orchestrator.healing import find_trial_slot
 from swarmpy.manager.orchestrator.history import tasks_in_slot
@@ -34,6 +33,7 @@ from swarmpy.model.workload.second_tries import gets_second_tries
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import JUMP_THRESHOLD_S
 
 _NEED_POLL_INTERVAL_S: Final = 2.0
 """How often to check on a task whose replacement depends on other tasks: it fails a check, or is presumed cut off."""

@@ -18,7 +18,7 @@ from swarmpy.model.spec.service_spec import (
 from swarmpy.model.states import EndpointMode, ModeKind, RestartCondition, Runtime
 from swarmpy.model.storage.image_volumes import for_one_replica
 from swarmpy.model.workload.service import Service
-from swarmpy.template.scan import substitute
+from swarmpy.util.template.scan import substitute
 
 
 def command_job(

@@ -6,11 +6,11 @@ from collections.abc import Collection
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.addresses import ECHO_PORT, ENCRYPTED_PORT_OFFSET, PROBE_PORTS, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.networking.ping import OverlayKind, PathMtu
+from swarmpy.util.addresses import ECHO_PORT, ENCRYPTED_PORT_OFFSET, PROBE_PORTS, TASK_PORTS, VXLAN_PORT
 
 _TASK_PORTS: Final = f"{TASK_PORTS[0]}-{TASK_PORTS[-1]}"
 _MIN_WIREGUARD_OVERHEAD_BYTES: Final = 60  # over IPv4

@@ -10,7 +10,6 @@ from collections.abc import Sequence
 from ipaddress import ip_address, ip_network
 from typing import Any, Final
 
-from swarmpy.addresses import is_ip_address
 from swarmpy.manager.policy.routes import edge_settings
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, TASKS, Table
@@ -18,6 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node, client_addresses
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.task import Task
+from swarmpy.util.addresses import is_ip_address
 
 _CONTAINERS: Final[tuple[Table[Any], ...]] = (TASKS, ATTACHMENTS)
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
@@ -21,6 +20,7 @@ from swarmpy.model.workload.masking import HIDDEN, ValueMasker, is_plain_path
 from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.security import sealing
+from swarmpy.util.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 
 _MAX_CACHED_VERSIONS: Final = 8
 _MAX_ARCHIVED_BYTES: Final = 256 * 1024

@@ -16,7 +16,7 @@ from swarmpy.model.workload.rollout_progress import is_update_open
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.template import target_ports
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 PAUSED: Final = frozenset(state for state in UpdateState if state.is_paused)
 IN_PROGRESS: Final = PAUSED | {UpdateState.UPDATING, UpdateState.ROLLBACK_STARTED}

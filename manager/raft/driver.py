@@ -16,7 +16,6 @@ from typing import Any, Final, TypeVar
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.chunks import iter_chunks
 from swarmpy.manager.raft import files
@@ -54,6 +53,7 @@ from swarmpy.manager.raft.types import (
     RaftStatus,
     SnapshotMark,
 )
+from swarmpy.util.clock import Clock, SystemClock
 
 _log: Final = structlog.get_logger()
 # While more than this many batches wait to be applied, the main loop pauses between them for a busy Raft thread.

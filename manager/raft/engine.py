@@ -14,8 +14,6 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.aio.exception_groups import first_exception
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.delivery import ApplyBatch, Waiter
 from swarmpy.manager.raft.election import EARLY_ELECTION_JITTER_S, campaign_delays_s
@@ -38,6 +36,8 @@ from swarmpy.manager.raft.thread_queue import ThreadQueue
 from swarmpy.manager.raft.transport.outbound import TransportConfig
 from swarmpy.manager.raft.transport.router import PeerRouter, QueuedResponse
 from swarmpy.manager.raft.types import NO_MEMBER, EntryKind, LogMetadata, Message
+from swarmpy.util.aio.exception_groups import first_exception
+from swarmpy.util.clock import Clock
 
 _log: Final = structlog.get_logger()
 MESSAGE_BYTES: Final = 64

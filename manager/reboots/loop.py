@@ -8,7 +8,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.manager.membership.group import RaftGroup
 from swarmpy.manager.membership.hand_over import hand_over
@@ -21,6 +20,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import NodeReboot
+from swarmpy.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 0.5
 _log: Final = structlog.get_logger()

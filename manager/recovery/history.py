@@ -10,9 +10,7 @@ from typing import Any, Final, TypeAlias
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.manager.policy.halt import is_halted, must_stop_first, unaccepted_states
 from swarmpy.manager.recovery.new_cluster import restored_rows
 from swarmpy.manager.store.store import Store
@@ -25,6 +23,8 @@ from swarmpy.manager.volumes.newer_copies import outdated_claims
 from swarmpy.manager.volumes.users import claim_users
 from swarmpy.model.cluster.state_history import HISTORY_ID, Epoch, StateHistory
 from swarmpy.model.states import TaskState
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 KEY_BYTES: Final = 32
 FULL_LOG_RETRY_S: Final = 5.0

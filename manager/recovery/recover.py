@@ -9,10 +9,7 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import sync_directory, write_atomic
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.membership.member_record import LOG_DIRECTORY, RaftMemberRecord
 from swarmpy.manager.membership.member_record import RECORD_FILE as PLACE_FILE
 from swarmpy.manager.raft.log import storage
@@ -28,6 +25,9 @@ from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.cluster.recovery import ORDER_FILE, STATE_FILE, RecoveryKind, RecoveryOrder, RecoveryReport
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import sync_directory, write_atomic
+from swarmpy.util.ids import RandomBytes
 
 log = structlog.get_logger()
 

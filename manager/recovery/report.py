@@ -7,11 +7,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
+from swarmpy.backup.snapshot.format import SnapshotHeader
 from swarmpy.manager.recovery.source import RecoverySource
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import BACKUP_TARGETS, CONFIGS, NETWORKS, NODES, SERVICES, TASKS, Table
 from swarmpy.model.cluster.node import Node
-from swarmpy.snapshot.format import SnapshotHeader
 
 COUNTED_TABLES: Final[tuple[Table[Any], ...]] = (NODES, SERVICES, CONFIGS, NETWORKS, TASKS)
 MIN_RIVAL_QUORUM: Final = 2

@@ -6,6 +6,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
+from swarmpy.backup.snapshot.format import SnapshotHeader
+from swarmpy.backup.snapshot.reader import SnapshotFile
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.log.disk import Disk
@@ -16,8 +18,6 @@ from swarmpy.manager.raft.log.storage import LOG_DIR, SNAPSHOT_DIR
 from swarmpy.manager.raft.types import EntryKind, SnapshotMark
 from swarmpy.manager.store.snapshot import SnapshotReader as StateReader
 from swarmpy.manager.store.state import StoreState
-from swarmpy.snapshot.format import SnapshotHeader
-from swarmpy.snapshot.reader import SnapshotFile
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Mapping
 from types import MappingProxyType
 from typing import Final
 
-from swarmpy import units
 from swarmpy.manager.scheduler.filters import (
     DYNAMIC_FILTERS,
     STATIC_FILTERS,
@@ -20,6 +19,7 @@ from swarmpy.manager.scheduler.nodes import NodeInfo
 from swarmpy.manager.scheduler.placement import place_tasks
 from swarmpy.model.cluster.constraints import get_node_value
 from swarmpy.model.workload.verdict import NodeVerdict
+from swarmpy.util import units
 
 _HYPOTHETICAL_TASK_ID: Final = "next"
 

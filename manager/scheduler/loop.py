@@ -11,7 +11,6 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
@@ -75,6 +74,7 @@ from swarmpy.model.workload.service import Service, ServiceVersion, version_id
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import NodeVerdict
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
 
 MAX_CONCURRENT_WRITES: Final = 8
 BATCH_SIZE: Final = 1000

@@ -8,7 +8,6 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.manager.policy.rebalance import RebalancePlan, is_rebalancing, rebalance_blocker, start_rebalance
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
@@ -21,6 +20,7 @@ from swarmpy.model.placement.required_capabilities import blocking_faults
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import ModeKind
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
 
 _log: Final = structlog.get_logger()
 

@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.manager.alerts.error_streaks import ServerErrors, ServerErrorTracker
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
@@ -24,6 +23,7 @@ from swarmpy.model.reports.stats_report import MAX_REPORT_BYTES, MIN_PERIOD_S, S
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import msgspec
 
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.security.sealing import KEY_BYTES
+from swarmpy.util.ids import RandomBytes
 
 
 def ensure_data_key(tx: Transaction, random_bytes: RandomBytes) -> bytes:

@@ -10,10 +10,10 @@ from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import Table
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 log = structlog.get_logger()
 

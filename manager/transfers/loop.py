@@ -10,8 +10,6 @@ from typing import Final, TypeAlias, TypeVar
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
@@ -27,8 +25,10 @@ from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.model.workload.task import sanitize_text
-from swarmpy.retry import retry
-from swarmpy.units import format_duration
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
+from swarmpy.util.units import format_duration
 
 POLL_INTERVAL_S: Final = 0.2
 MAX_COPYING: Final = 4

@@ -7,11 +7,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import precondition
 from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.util.clock import Clock
 
 MAX_LIVE_PASSES: Final = 3
 SHORT_PASS_S: Final = 3.0

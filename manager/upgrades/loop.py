@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.membership.group import RaftGroup
 from swarmpy.manager.membership.hand_over import hand_over
@@ -25,6 +24,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades import plan
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.cluster.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
+from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
     from swarmpy.client.upgrades import NodeReleases

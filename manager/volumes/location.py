@@ -25,7 +25,7 @@ from swarmpy.model.workload.hook import hook_job_name, owner_name
 from swarmpy.model.workload.placeholders import expand, placeholder_values
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
-from swarmpy.template import TemplateStepBudget
+from swarmpy.util.template import TemplateStepBudget
 
 _MAX_TEMPLATE_STEPS: Final = 1000
 """Step limit for expanding a template in a mount's source, which happens several times per task."""

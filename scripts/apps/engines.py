@@ -14,8 +14,8 @@ from scripts.apps.shell import Shell
 from scripts.bench.developer import USER_PORT
 from scripts.bench.dockers import DockerApi, DockerDaemon
 from scripts.cluster import Node, until
+from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.shipping.project_volumes import project_volume_name
 
 
 @dataclass(frozen=True)

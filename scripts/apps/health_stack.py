@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from scripts.apps.engines import Compose, Container, Engine
 from scripts.trial.deployment import CommandError
-from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 from swarmpy.worker.machine.namespace import open_in
 
 Services = Mapping[str, Mapping[str, Any]]

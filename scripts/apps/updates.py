@@ -23,7 +23,7 @@ from scripts.apps.shell import ExitError
 from scripts.apps.verdict import Verdict
 from scripts.cluster import ROOT
 from scripts.trial.deployment import CommandError
-from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 from tests.support.needs import DOCKER_CLIENTS
 from tests.support.pages import Command, blocks
 

@@ -33,9 +33,8 @@ from scripts.bench.placing import InMemoryLog
 from scripts.bench.report import Row, median, print_table, report
 from scripts.cluster import Cluster, Node
 from scripts.cluster.credentials import connect_as
-from swarmpy.addresses import USER_PORT
+from swarmpy.backup.snapshot.reader import SnapshotFile
 from swarmpy.client import Client
-from swarmpy.digest import hex_digest
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKENS, USERS
@@ -46,7 +45,8 @@ from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.security.user_tokens import TOKEN_SCHEME
-from swarmpy.snapshot.reader import SnapshotFile
+from swarmpy.util.addresses import USER_PORT
+from swarmpy.util.digest import hex_digest
 
 Timer: TypeAlias = Callable[[], Awaitable[float]]
 """Runs an operation once, and returns its time in milliseconds."""

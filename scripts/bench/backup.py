@@ -35,14 +35,14 @@ from scripts.bench.idle import memory_mb
 from scripts.bench.move import VOLUME, count_sessions, data_dir, fill
 from scripts.bench.report import print_table, report
 from scripts.cluster import Node
+from swarmpy.backup.restic.process import build_command
+from swarmpy.backup.restic.repository import WORK_DIRECTORY, open_repository
 from swarmpy.client import BackupMode, BackupPolicy, BackupWork, Client
 from swarmpy.linux import proc
 from swarmpy.manager.backups.plan import TRIAL_INTERVAL_S
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup_target import TargetCredentials
-from swarmpy.restic.process import build_command
-from swarmpy.restic.repository import WORK_DIRECTORY, open_repository
 from swarmpy.security.recovery_key import repository_access
 from tests.support.backup_servers import rest_server
 from tests.support.heartbeats import fast_heartbeats

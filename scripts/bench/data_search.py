@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.report import print_table, report
-from swarmpy.clock import SystemClock
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import Runtime
 from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.unsaved_files import RunningTaskSearch, summarize

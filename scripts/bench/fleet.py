@@ -35,10 +35,6 @@ from scripts.bench.simulated_usage import SimulatedUsage
 from scripts.cluster import until
 from scripts.cluster.callbacks import IGNORE_NODE_UPDATES
 from scripts.cluster.simulated_worker import FakeExecutor, MemoryJournal
-from swarmpy import log as logging
-from swarmpy.addresses import Address, bootstrap_address, parse_address
-from swarmpy.bootstrap.process import raise_open_files_limit
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import Capability, NodeDescription, Platform
 from swarmpy.model.networking.endpoints import HostPort
@@ -46,6 +42,10 @@ from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, Runtime
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.security.identity import Identity
+from swarmpy.util import log as logging
+from swarmpy.util.addresses import Address, bootstrap_address, parse_address
+from swarmpy.util.bootstrap.process import raise_open_files_limit
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import StartedProcess

@@ -28,7 +28,6 @@ from scripts.bench.trio import make_sealer
 from scripts.cluster import Cluster, until
 from scripts.cluster.node import Node
 from swarmpy.client import Client
-from swarmpy.ids import new_id
 from swarmpy.manager.raft.driver import RaftThread
 from swarmpy.manager.raft.types import LogMetadata
 from swarmpy.manager.store.limits import StoreLimits
@@ -38,6 +37,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.states import NodeRole, NodeState
 from swarmpy.security import identity as identities
+from swarmpy.util.ids import new_id
 
 TARGET_S: Final = 3.0
 WRITE_TARGET_MS: Final = 100.0

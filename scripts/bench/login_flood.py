@@ -24,7 +24,6 @@ from typing import Final
 from scripts.bench.processes import stop_on_exit
 from scripts.bench.report import Row, median, print_table, report
 from scripts.cluster import Cluster
-from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
 from swarmpy.errors import SwarmError
 from swarmpy.model.access.settings import AccessSpec
@@ -32,6 +31,7 @@ from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.user_tokens import new_user_token, parse_user_token
+from swarmpy.util.addresses import USER_PORT
 
 FLOODS: Final = ("none", "calls", "connections", "handshakes", "handshakes-elsewhere")
 PAUSE_S: Final = 0.02

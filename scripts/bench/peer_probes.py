@@ -29,9 +29,9 @@ from scripts.bench.report import print_table, report
 from scripts.cluster.network import Namespaces
 from scripts.cluster.node import NodeLocation
 from scripts.cluster.polling import blocking_until
-from swarmpy.bootstrap.process import raise_open_files_limit
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.util.bootstrap.process import raise_open_files_limit
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.probes import PeerProber

@@ -21,7 +21,6 @@ from typing import Any, Final
 import msgspec
 
 from scripts.bench.report import format_cell, median, print_table, report
-from swarmpy.clock import SystemClock
 from swarmpy.manager.scheduler.loop import Scheduler
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, TASKS, Table
@@ -31,6 +30,7 @@ from swarmpy.model.spec.service_spec import Placement, Resources, TaskSpec
 from swarmpy.model.states import NodeState, Runtime, TaskState
 from swarmpy.model.workload.service import ServiceVersion, version_id
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import SystemClock
 
 TARGET_S: Final = 6.0
 BATCH: Final = 200

@@ -17,8 +17,8 @@ import time
 from typing import Final
 
 from scripts.bench.report import median, print_table, report
-from swarmpy.clock import SystemClock
 from swarmpy.registry.settings import RegistrySettings
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.image.store import ImageStore
 from tests.support import needs
 from tests.support.containerd_process import NAMESPACE, ContainerdProcess

@@ -8,8 +8,8 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.reports.stats_report import MIN_PERIOD_S, DiskSample, Traffic
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.session.stats.counters import ResourceCounters
 from swarmpy.worker.session.stats.machine import HostUsageSample

@@ -25,8 +25,6 @@ import msgspec
 
 from scripts.bench.machine import make_state_machine
 from scripts.bench.report import format_cell, median, print_table, report
-from swarmpy.clock import SystemClock
-from swarmpy.ids import new_id
 from swarmpy.manager.raft.driver import RaftThread, bootstrap
 from swarmpy.manager.raft.log.crypt import StorageCipher
 from swarmpy.manager.raft.types import LogMetadata
@@ -38,6 +36,8 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import SystemClock
+from swarmpy.util.ids import new_id
 
 UPDATES_TARGET: Final = 20_000.0
 RESTORE_TARGET_S: Final = 8.0

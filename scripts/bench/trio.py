@@ -18,8 +18,6 @@ from typing import Final
 import grpc.aio
 
 from scripts.bench.machine import make_state_machine
-from swarmpy import log as logging
-from swarmpy.clock import SystemClock
 from swarmpy.manager.api.authorization import peer_name
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.raft.config import RaftCoreConfig
@@ -41,6 +39,8 @@ from swarmpy.security import identity as identities
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import issue, new_csr_pem, new_key_pem, new_root
+from swarmpy.util import log as logging
+from swarmpy.util.clock import SystemClock
 
 CLUSTER: Final = "bench"
 VOTERS: Final = (1, 2, 3)

@@ -14,13 +14,13 @@ from typing import Final, Self
 from scripts.cluster.network import LoopbackBlock, Network
 from scripts.cluster.node import ROOT, STOP_TASKS, Node
 from scripts.cluster.polling import until
-from swarmpy.addresses import CONTROL_PORT, Address
 from swarmpy.client import Client
 from swarmpy.daemon.full_disk import unmount_run_directory
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.cluster import ClusterSpec, JoinTokens
 from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.util.addresses import CONTROL_PORT, Address
 
 KEEP_LOGS_VARIABLE: Final = "SWARMPY_KEEP_LOGS"
 """Environment variable that names a directory to copy the nodes' logs to, for debugging."""

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from scripts.cluster.forks import ForkedProcess
-from swarmpy.aio.cancellation import wait_readable
+from swarmpy.util.aio.cancellation import wait_readable
 
 CLI_BUG: Final = re.compile(
     r"^[^|\n]*(Traceback|Stack) \(most recent call last\)|swarmpy failed \(.*this is a bug", re.MULTILINE

@@ -24,7 +24,7 @@ from typing import Final, NoReturn
 from scripts.cluster import Cluster, Localhost
 from scripts.demo.steps import MANAGERS, PYTHON, WORKERS, Demo, can_serve_routes, route_ports, shop_port
 from scripts.demo.terminal import DemoError, Terminal
-from swarmpy.addresses import CONTROL_PORT
+from swarmpy.util.addresses import CONTROL_PORT
 
 NODES: Final = MANAGERS + WORKERS
 PORT: Final = 8080

@@ -13,10 +13,10 @@ import msgspec
 from scripts.cluster import Namespaces, Node, until
 from scripts.faults.plan import Episode, Fault
 from scripts.faults.testbed import FaultTestbed
-from swarmpy.addresses import CONTROL_PORT
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.config import MAX_CONFIG_BYTES, ConfigSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.util.addresses import CONTROL_PORT
 
 TIMEOUT_S: Final = 60.0
 CALL_TIMEOUT_S: Final = 5.0

@@ -18,9 +18,9 @@ from scripts.faults.plan import FaultPlan
 from scripts.faults.testbed import FaultTestbed
 from scripts.faults.verdict import judge, wait_for_convergence
 from scripts.faults.workload import LABEL, ManagerConnections, WorkloadClient
-from swarmpy.aio.exception_groups import leaf_exceptions
 from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
+from swarmpy.util.aio.exception_groups import leaf_exceptions
 from tests.sim.raft.history import History
 
 CLIENTS: Final = 6

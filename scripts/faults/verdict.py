@@ -13,12 +13,12 @@ import msgspec
 
 from scripts.cluster import Node, until
 from scripts.faults.workload import Append
+from swarmpy.backup.snapshot.reader import SnapshotFile
 from swarmpy.client import Client
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.snapshot import SnapshotReader
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import CONFIGS, TABLES
-from swarmpy.snapshot.reader import SnapshotFile
 from tests.sim.raft.history import History
 from tests.sim.raft.linearizability import TooHardError, check
 

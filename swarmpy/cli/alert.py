@@ -27,7 +27,7 @@ from swarmpy.model.alerts.receivers import (
 )
 from swarmpy.model.validate.alerts import MAX_CA_BYTES, MAX_HEADER_LENGTH, MAX_HEADERS
 from swarmpy.parsing.data import read_data, read_data_file
-from swarmpy.units import human_duration, parse_lifetime_s
+from swarmpy.util.units import human_duration, parse_lifetime_s
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

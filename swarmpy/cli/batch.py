@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, TypeVar
 
-from swarmpy import units
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

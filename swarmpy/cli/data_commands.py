@@ -28,7 +28,7 @@ from swarmpy.model.spec.payloads import ARCHIVE_LABEL
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES, Secret, SecretSpec
 from swarmpy.parsing.data import read_data, read_data_file
 from swarmpy.parsing.pairs import parse_labels
-from swarmpy.template.optional_fields import sorted_by_key
+from swarmpy.util.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -58,7 +58,7 @@ class ConfigOrSecretCommandSettings:
 
 def config_inspect_document(config: Config) -> Document:
     """Return the `inspect` JSON document for a config."""
-    from swarmpy.template import Base64Bytes
+    from swarmpy.util.template import Base64Bytes
 
     document = config_document(config)
     document["Spec"]["Data"] = Base64Bytes(document["Spec"]["Data"])

@@ -34,8 +34,8 @@ class ProgressFollower:
 
     async def poll(self, read: Callable[[], Awaitable[T]]) -> T:
         """Sleep for one polling interval, then return the result of `read`. Retry while no manager responds."""
-        from swarmpy.clock import SystemClock
-        from swarmpy.retry import retry
+        from swarmpy.util.clock import SystemClock
+        from swarmpy.util.retry import retry
 
         clock = SystemClock()
         await clock.sleep(POLL_INTERVAL_S)
@@ -60,7 +60,7 @@ async def with_waits_printed(
     session: Session, client: Client, work: Coroutine[Any, Any, T], selects: Callable[[Operation], bool]
 ) -> T:
     """Run `work` and return its result. Meanwhile, print what blocks the selected operations whenever that changes."""
-    from swarmpy.aio.cancellation import race
+    from swarmpy.util.aio.cancellation import race
 
     async def print_waits() -> T:
         follower = ProgressFollower(session)

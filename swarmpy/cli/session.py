@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from swarmpy.client.contexts import RemoteContext
     from swarmpy.client.remote import ContextConnection
     from swarmpy.client.user_context import UserPortContext
-    from swarmpy.clock import Clock
+    from swarmpy.util.clock import Clock
 
 T = TypeVar("T")
 
@@ -288,8 +288,8 @@ class Session:
         """
         import asyncio
 
-        from swarmpy.aio.workarounds import backport_timeout_fix
         from swarmpy.rpc.late_completions import ignore_late_completions
+        from swarmpy.util.aio.workarounds import backport_timeout_fix
 
         backport_timeout_fix()
         # Pass the result out through a list instead of returning it from the asyncio task. When asyncio.run restores

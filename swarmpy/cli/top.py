@@ -71,7 +71,7 @@ def _busiest_first(rows: Sequence[Stats], sort: str) -> list[Stats]:
 
 async def _follow(session: Session, client: Client, sort: str) -> None:
     """Redraw until cancelled. While there is no leader, keep the last view and say that it is outdated."""
-    from swarmpy.clock import SystemClock
+    from swarmpy.util.clock import SystemClock
 
     clock = session.clock or SystemClock()
     nodes, services = await _fetch(client, sort)

@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from swarmpy.client.transport import ClientTransport as ClientTransport
     from swarmpy.client.users import CreatedBundle as CreatedBundle
     from swarmpy.client.users import CreatedToken as CreatedToken
-    from swarmpy.clock import Clock as Clock
+    from swarmpy.compose.diff.versions import VersionDiff as VersionDiff
     from swarmpy.errors import Code as Code
     from swarmpy.errors import SwarmError as SwarmError
     from swarmpy.model.access.audit import AuditPage as AuditPage
@@ -213,7 +213,7 @@ if TYPE_CHECKING:
     from swarmpy.model.workload.task import Task as Task
     from swarmpy.model.workload.verdict import NodeVerdict as NodeVerdict
     from swarmpy.reasons import Reason as Reason
-    from swarmpy.spec_diff.versions import VersionDiff as VersionDiff
+    from swarmpy.util.clock import Clock as Clock
 
     ReleasePolicy = RolloutPolicy  # COMPAT(0.10.0): see `_FORMER_NAMES`
     Written = ServiceWriteResult
@@ -241,7 +241,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.client.task_access": "TaskConnection TaskSession",
     "swarmpy.client.transport": "ClientTransport",
     "swarmpy.client.users": "CreatedBundle CreatedToken",
-    "swarmpy.clock": "Clock",
+    "swarmpy.util.clock": "Clock",
     "swarmpy.errors": "Code SwarmError",
     "swarmpy.model.access.users": "CallerIdentity Grant Quota Role Token User",
     "swarmpy.model.alerts.receivers": "AlertMute MuteKind ReceiverKind ReceiverStatus",
@@ -296,7 +296,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.storage.volume": "LocalVolume",
     "swarmpy.model.storage.volume_transfer": "TransferPlan VolumeTransfer",
     "swarmpy.reasons": "Reason",
-    "swarmpy.spec_diff.versions": "VersionDiff",
+    "swarmpy.compose.diff.versions": "VersionDiff",
 }
 # COMPAT(0.10.0): the manual of 0.8.0 shows these names.
 _FORMER_NAMES: Final = {"ReleasePolicy": "RolloutPolicy", "Written": "ServiceWriteResult"}

@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import grpc
 
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import RandomBytes, new_id
+from swarmpy.util.clock import Clock, SystemClock
+from swarmpy.util.ids import RandomBytes, new_id
 
 if TYPE_CHECKING:
     from swarmpy.client.manager_check import ManagerCheck

@@ -19,9 +19,9 @@ from swarmpy.client.paths import state_dir as find_state_dir
 from swarmpy.client.transport import ClientTransport, GrpcTransport
 from swarmpy.client.user_context import UserPortContext, parse_hosts
 from swarmpy.client.user_transport import UserTransport
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock, SystemClock
 
 # Each object type's module is imported on first use, because a command needs only one or two.
 if TYPE_CHECKING:

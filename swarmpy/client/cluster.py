@@ -19,7 +19,6 @@ from swarmpy.client.results import (
     Tokens,
     UnlockKeys,
 )
-from swarmpy.digest import hex_digest
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens
@@ -27,6 +26,7 @@ from swarmpy.model.networking.mesh import MeshImpact, MeshSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.tokens import new_token
+from swarmpy.util.digest import hex_digest
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs

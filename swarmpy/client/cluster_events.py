@@ -10,13 +10,13 @@ from functools import partial
 from operator import attrgetter, itemgetter
 from typing import Any, Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client.client import Client
 from swarmpy.client.results import Change, ObjectKind
 from swarmpy.docker_json.events import cluster_event, node_event, swarm_event
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.states import NodeRole
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 _WATCHED: Final = (ObjectKind.NODE, ObjectKind.SERVICE, ObjectKind.CONFIG, ObjectKind.NETWORK, ObjectKind.SECRET)
 _FROM_NOW: Final = ("", 0)

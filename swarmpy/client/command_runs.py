@@ -7,7 +7,6 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, asynccontextmanager
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.log_duplicates import skip_duplicates
@@ -22,7 +21,8 @@ from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
-from swarmpy.suppress import suppress_code
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs

@@ -14,7 +14,7 @@ from swarmpy.client.paths import STATE_DIR_VARIABLE
 from swarmpy.client.user_context import HOST_VARIABLE, HOSTS_FORMAT, SCHEME, UserPortContext, parse_hosts
 from swarmpy.client.user_context import MAX_HOSTS as MAX_HOSTS
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.files import make_directory, write_atomic
+from swarmpy.util.files import make_directory, write_atomic
 
 CONTEXT_VARIABLE: Final = "SWARMPY_CONTEXT"
 DEFAULT_CONTEXT: Final = "default"

@@ -12,7 +12,6 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.client.services import Services
 from swarmpy.client.swarm_images import SwarmImages
 from swarmpy.client.tasks import Tasks
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.task_waits import find_waits
@@ -20,6 +19,7 @@ from swarmpy.model.states import Availability
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import Clock
 
 POLL_INTERVAL_S: Final = 0.5
 STALL_TIMEOUT_S: Final = 600.0

@@ -162,7 +162,7 @@ class Images:
         """
         # Decompress on the client: the node reads the archive out of order, and each seek in a compressed one would
         # restart from the beginning. The import is lazy because few commands need it.
-        from swarmpy.archive.compression import decompress_stream
+        from swarmpy.util.archive.compression import decompress_stream
 
         async def requests() -> AsyncIterator[pb.LoadImagesRequest]:
             file_tree = None

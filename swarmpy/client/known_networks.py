@@ -17,7 +17,7 @@ from swarmpy.errors import Code, invalid, not_found
 from swarmpy.model.networking.network import BRIDGE, Network, NetworkAddress, NetworkSpec, apply_config_network
 from swarmpy.model.spec.container import Container
 from swarmpy.model.workload.attachment import ContainerAttachment
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 _UNAVAILABLE_FEATURE_CODES = (Code.FAILED_PRECONDITION, Code.NOT_SUPPORTED)
 

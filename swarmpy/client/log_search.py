@@ -16,7 +16,7 @@ from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.logs.search import LogPage
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.logs_pb2_grpc import LogsAsyncStub  # exists only in the type stubs

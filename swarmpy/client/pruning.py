@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.container import Container
 from swarmpy.model.spec.labels import PruneFilter
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client.containers import Containers

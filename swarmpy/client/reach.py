@@ -9,11 +9,11 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from swarmpy.bootstrap import startup_error
 from swarmpy.client.paths import Sockets
 from swarmpy.errors import Code, SwarmError, locked, precondition
 from swarmpy.model.states import NodeRole
 from swarmpy.reasons import Reason
+from swarmpy.util.bootstrap import startup_error
 
 if TYPE_CHECKING:
     from swarmpy.client.results import NodeInfo

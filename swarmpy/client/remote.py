@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping, Sequence
 from itertools import takewhile
 from typing import Final, TypeVar
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.client.contexts import ContextStore, RemoteContext, SshHost
 from swarmpy.client.host_status import (
     CHECK_REQUEST,
@@ -27,6 +26,7 @@ from swarmpy.client.host_status import (
 from swarmpy.client.paths import Sockets
 from swarmpy.client.ssh import SshConnection, make_socket_directory
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.util.aio.cancellation import run_to_completion
 
 T = TypeVar("T")
 

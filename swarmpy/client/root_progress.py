@@ -6,10 +6,10 @@ from collections.abc import Callable
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.rotation import nodes_needing_certificate, nodes_not_trusting_root
 from swarmpy.model.states import enum_name
+from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
     from swarmpy.client.client import Client

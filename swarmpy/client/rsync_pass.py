@@ -6,12 +6,12 @@ import asyncio
 from dataclasses import dataclass
 from typing import Final, NoReturn, Protocol
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.errors import precondition
 from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import from_proto
+from swarmpy.util.aio.cancellation import race
 
 _FAR_FUTURE: Final = 2.0**32
 """The `changed_since` timestamp of a pass that only checks a copy. With 0, the sender would measure the volume."""

@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Protocol
 
 from swarmpy.client.selection import TaskFilter
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.base import Model
 from swarmpy.model.states import TaskState, enum_name
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client.nodes import Nodes

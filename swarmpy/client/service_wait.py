@@ -19,8 +19,8 @@ from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.verdict import RECOVERY_WAIT_S
-from swarmpy.suppress import suppress_code
-from swarmpy.units import human_duration
+from swarmpy.util.suppress import suppress_code
+from swarmpy.util.units import human_duration
 
 _QUEUE_SIZE: Final = 8  # a change may hold a megabyte
 

@@ -20,8 +20,8 @@ from swarmpy.model.spec.service_spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.manual_scaling import check_manual_scaling
 from swarmpy.model.workload.service import RegistryAuth, Service, SourceRevision
-from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto, unpack
+from swarmpy.util.retry import retry
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.control_pb2_grpc import ControlAsyncStub  # exists only in the type stubs
@@ -30,13 +30,13 @@ if TYPE_CHECKING:
     from swarmpy.client.node_client import NodeClient
     from swarmpy.client.running_tasks import RunningTask
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
+    from swarmpy.compose.diff.versions import VersionDiff
     from swarmpy.model.deploys.history import HistoryEntry, StackRollbackStep
     from swarmpy.model.networking.network import NetworkSpec
     from swarmpy.model.spec.config import ConfigSpec
     from swarmpy.model.spec.secret import SecretSpec
     from swarmpy.model.storage.unsaved_files import UnsavedDatabase
     from swarmpy.model.workload.verdict import NodeVerdict
-    from swarmpy.spec_diff.versions import VersionDiff
 
 EVERY_SERVICE: Final = ServiceFilter()
 
@@ -165,7 +165,7 @@ class Services:
     ) -> VersionDiff:
         """Return what changed between two kept versions: by default, the current one and the one before it."""
         from swarmpy.client.networks import Networks
-        from swarmpy.spec_diff.versions import diff_versions
+        from swarmpy.compose.diff.versions import diff_versions
 
         history = await self.history(ref, timeout_s=timeout_s)
         networks = await Networks(self._stub, self._call).list(timeout_s=timeout_s)

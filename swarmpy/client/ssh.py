@@ -21,9 +21,9 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from swarmpy.aio.cancellation import wait_readable
 from swarmpy.client.contexts import SshHost
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.util.aio.cancellation import wait_readable
 
 T = TypeVar("T")
 

@@ -13,8 +13,8 @@ from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, invalid, not_found
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, SwarmImageStatus
-from swarmpy.retry import retry
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.util.retry import retry
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.swarm_images_pb2_grpc import NodeImageCopiesAsyncStub, SwarmImagesAsyncStub  # only in the stubs

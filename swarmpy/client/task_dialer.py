@@ -6,10 +6,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 if TYPE_CHECKING:
     from swarmpy.client.running_tasks import RunningTask

@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.ids import new_id
 from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import from_proto
+from swarmpy.util.ids import new_id
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.transfers_pb2_grpc import TransfersAsyncStub  # exists only in the type stubs
@@ -81,7 +81,7 @@ class Transfers:
         Args:
             node: by default, the node with the volume's newest data.
         """
-        from swarmpy.archive.compression import decompress_stream
+        from swarmpy.util.archive.compression import decompress_stream
 
         plan = await self.plan_import(name, node=node)
         planned, target = plan.transfer, self._on_node(plan.transfer.node_id)

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from swarmpy.addresses import USER_PORT, Address, parse_address
 from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.util.addresses import USER_PORT, Address, parse_address
 
 HOST_VARIABLE: Final = "SWARMPY_HOST"
 TOKEN_VARIABLE: Final = "SWARMPY_TOKEN"

@@ -16,7 +16,6 @@ import grpc
 import grpc.aio
 import msgspec
 
-from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2
 from swarmpy.client.user_transport import Metadata, UserTransport
 from swarmpy.errors import Code, SwarmError, invalid
@@ -25,6 +24,7 @@ from swarmpy.rpc.status import STALE_KEY
 from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER, HELLO_PROTOCOL, Hello
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.tokens import root_digest
+from swarmpy.util.addresses import Address
 
 CONNECT_TIMEOUT_S: Final = 5.0
 HEAD_START_S: Final = 0.25

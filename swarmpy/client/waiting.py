@@ -10,7 +10,7 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.client.service_wait import Watches, changes_or_raise, read_into_queue
 from swarmpy.errors import Code
 from swarmpy.model.workload.task import Task
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 
 async def tasks_gone(

@@ -76,7 +76,7 @@ def find_replacement(lost: str, interface: str, interfaces: Mapping[str, str], d
         default: the source address of the default route.
     """
     # Imported late, because the module adds a megabyte to this process.
-    from swarmpy.addresses import is_private_address
+    from swarmpy.util.addresses import is_private_address
 
     def is_suitable(address: str) -> bool:
         if is_private_address(lost):

@@ -75,11 +75,11 @@ from ipaddress import IPv4Network, ip_address
 from pathlib import Path
 from typing import Any, Final
 
-from swarmpy.addresses import is_data_path_port, is_reachable_address
 from swarmpy.daemon import publish_drivers
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.units import human_bytes, parse_memory_bytes
+from swarmpy.util.addresses import is_data_path_port, is_reachable_address
+from swarmpy.util.units import human_bytes, parse_memory_bytes
 
 MAX_CHARACTERS: Final = 256 * 1024
 MAX_DEPTH: Final = 32

@@ -18,7 +18,7 @@ from urllib.parse import urlsplit
 from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler, Middleware
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 
 LINK_LIFETIME_S: Final = 15 * 60.0
 MAX_SESSIONS: Final = 100

@@ -41,9 +41,9 @@ def dashboard(session: Session, port: int | None) -> None:
     import asyncio
     import signal
 
-    from swarmpy.clock import SystemClock
     from swarmpy.dashboard.auth import LINK_LIFETIME_S
     from swarmpy.dashboard.server import serve
+    from swarmpy.util.clock import SystemClock
 
     context = session.remote_context()
 

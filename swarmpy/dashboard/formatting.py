@@ -10,14 +10,14 @@ from swarmpy.cli.access.grants import format_expiry, format_grants
 from swarmpy.cli.output import summaries
 from swarmpy.dashboard import status
 from swarmpy.dashboard.time_zones import in_browser_zone
-from swarmpy.ids import short_id
 from swarmpy.model.access.users import Role
 from swarmpy.model.spec.secret_variables import secret_variables
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.rollout_progress import is_canary
 from swarmpy.parsing import autoscaling, backup, rollout
 from swarmpy.parsing.images import without_digest
-from swarmpy.units import format_duration, human_bytes
+from swarmpy.util.ids import short_id
+from swarmpy.util.units import format_duration, human_bytes
 
 UNKNOWN: Final = "–"
 _AGE_UNITS: Final = ((86400, "d"), (3600, "h"), (60, "min"), (1, "s"))

@@ -15,7 +15,6 @@ import click
 from aiohttp import WSCloseCode, hdrs, web
 from aiohttp.typedefs import Middleware
 
-from swarmpy.aio.cancellation import race
 from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions.base import Action, Panel
@@ -26,6 +25,7 @@ from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.terminal import run_terminal
 from swarmpy.dashboard.time_zones import use_browser_zone
+from swarmpy.util.aio.cancellation import race
 
 MAX_REQUEST_BYTES: Final = 64 * 1024
 MAX_ACTION_BYTES: Final = 512 * 1024

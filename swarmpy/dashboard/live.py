@@ -8,10 +8,10 @@ from typing import Any, Final, NoReturn
 from aiohttp import WSMsgType, web
 from yarl import URL
 
-from swarmpy.clock import wait_with_timeout
 from swarmpy.dashboard.logs import LogRequest, stream_logs
 from swarmpy.dashboard.rendering import Renderer
 from swarmpy.dashboard.state import ClusterState
+from swarmpy.util.clock import wait_with_timeout
 
 TICK_S: Final = 2.0
 """The longest pause between messages to a tab.

@@ -11,7 +11,7 @@ from typing import Any, Final, Generic, NoReturn, TypeVar
 import structlog
 
 from swarmpy.client import SwarmError
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 
 T = TypeVar("T")
 

@@ -9,11 +9,11 @@ from typing import Any, Final
 import jinja2
 from yarl import URL
 
-from swarmpy.clock import wait_with_timeout
 from swarmpy.dashboard import formatting
 from swarmpy.dashboard.pages import build_page, navigation
 from swarmpy.dashboard.pages.base import Page, PageContext
 from swarmpy.dashboard.state import ClusterState
+from swarmpy.util.clock import wait_with_timeout
 
 TEMPLATE_DIR: Final = Path(__file__).with_name("templates")
 STATIC_DIR: Final = Path(__file__).with_name("static")

@@ -14,15 +14,15 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Client
-from swarmpy.clock import Clock
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions import build_actions
 from swarmpy.dashboard.handlers import BrowserSession, PageHandlers, html_response, new_application, running
 from swarmpy.dashboard.rendering import Renderer
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.errors import precondition
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock
 
 ADDRESS: Final = "127.0.0.1"
 DEFAULT_PORT: Final = 8377

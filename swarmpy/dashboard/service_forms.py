@@ -14,12 +14,12 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.flags import UPDATE_FLAGS
 from swarmpy.cli.service.spec_builder import update_spec
 from swarmpy.cli.service.update import update
+from swarmpy.compose.files.dotenv import parse_value, split_entries
+from swarmpy.compose.files.limits import YamlExpansionBudget
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, RestartCondition, Runtime, UpdateOrder, enum_name
-from swarmpy.stack.files.dotenv import parse_value, split_entries
-from swarmpy.stack.files.limits import YamlExpansionBudget
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 _ESCAPES: Final = str.maketrans({"\n": r"\n", "\r": r"\r", "\t": r"\t", '"': r"\"", "\\": r"\\", "$": r"\$"})
 

@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.dashboard.formatting import number, size
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.units import format_duration, format_percentage
+from swarmpy.util.units import format_duration, format_percentage
 
 _LABELS: Final = {"env": "environment", "nano_cpus": "CPU", "memory_bytes": "memory", "force_update": "restarts"}
 

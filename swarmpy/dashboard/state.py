@@ -7,12 +7,12 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final, NoReturn
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Change, Client, Code, Consensus, ObjectKind, SwarmError
-from swarmpy.clock import Clock
 from swarmpy.dashboard.mirror import ClusterMirror
 from swarmpy.dashboard.queries import QueryCache
 from swarmpy.model.access.users import LOCAL_USER, CallerIdentity, Grant, Role
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock
 
 RETRY_PAUSE_S: Final = 0.5
 PROBE_INTERVAL_S: Final = 1.0

@@ -13,10 +13,10 @@ from typing import Annotated, Final
 import msgspec
 from aiohttp import WSMsgType, web
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Client, SwarmError
 from swarmpy.client.sessions import ContainerSession, Ended, Output
 from swarmpy.errors import invalid
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 SHELL: Final = ("sh", "-c", "export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; fi; exec sh")
 MAX_UNACKNOWLEDGED: Final = 16

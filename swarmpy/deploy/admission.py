@@ -9,6 +9,11 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from swarmpy.client.service_results import SpecCheck
+from swarmpy.compose.diff.equivalence import are_equivalent
+from swarmpy.compose.networks import StackNetwork
+from swarmpy.compose.order import StackService
+from swarmpy.compose.plan import DeployAction, plan_deploy
+from swarmpy.compose.refusals import Declaration, check_steps, deploy_error, locate
 from swarmpy.deploy.batches import call_for_each
 from swarmpy.deploy.data import ConfigOrSecretVersion, Payloads, apply_data, list_data, with_payloads
 from swarmpy.deploy.images import has_placeholder
@@ -18,14 +23,12 @@ from swarmpy.errors import InvalidSpecError, Problem
 from swarmpy.model.access.users import NO_QUOTA, Role, is_granted
 from swarmpy.model.deploys.quota import quota_on
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.spec_diff.equivalence import are_equivalent
-from swarmpy.stack.networks import StackNetwork
-from swarmpy.stack.order import StackService
-from swarmpy.stack.plan import DeployAction, plan_deploy
-from swarmpy.stack.refusals import Declaration, check_steps, deploy_error, locate
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.configs_secrets import StackConfigOrSecret
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.diagnostics import StackDiagnostic
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.access.users import Quota
@@ -34,9 +37,6 @@ if TYPE_CHECKING:
     from swarmpy.model.spec.secret import SecretSpec
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.configs_secrets import StackConfigOrSecret
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.diagnostics import StackDiagnostic
 
 
 @dataclass

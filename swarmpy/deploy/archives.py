@@ -7,21 +7,21 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
+from swarmpy.compose.plan import DeployAction
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.changes import PlannedChange
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, payload_id
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.stack.plan import DeployAction
-from swarmpy.stack.warning_format import join_words
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.configs_secrets import StackConfigOrSecret
+    from swarmpy.compose.diagnostics import StackDiagnostics
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.spec.secret import Secret
-    from swarmpy.stack.configs_secrets import StackConfigOrSecret
-    from swarmpy.stack.diagnostics import StackDiagnostics
 
 
 async def with_stored_payloads(

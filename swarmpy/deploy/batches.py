@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from swarmpy.model.spec.config import MAX_CONFIG_BYTES
 
 if TYPE_CHECKING:
-    from swarmpy.stack.configs_secrets import StackConfigOrSecret
+    from swarmpy.compose.configs_secrets import StackConfigOrSecret
 
 T = TypeVar("T")
 

@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.compose.behavior import HEADINGS, ServiceBehavior, StackDirectories, describe_service
+from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
 from swarmpy.deploy.state import list_stack_services
@@ -15,8 +17,6 @@ from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.storage.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.service import Service
-from swarmpy.stack.behavior import HEADINGS, ServiceBehavior, StackDirectories, describe_service
-from swarmpy.stack.plan import DeployAction, DeployStep
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

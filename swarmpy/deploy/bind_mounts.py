@@ -9,9 +9,10 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from swarmpy.client import TaskFilter
+from swarmpy.compose.diagnostics import StackDiagnostics
+from swarmpy.compose.warning_format import format_warnings
 from swarmpy.deploy.archives import with_stored_payloads
-from swarmpy.errors import SwarmError
-from swarmpy.shipping.bind_mounts import (
+from swarmpy.deploy.packing.bind_mounts import (
     BindMount,
     Deployed,
     MountDecision,
@@ -20,18 +21,17 @@ from swarmpy.shipping.bind_mounts import (
     decide_host_path,
     decide_project_path,
 )
-from swarmpy.shipping.project_files import MountSource, Project
-from swarmpy.shipping.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
-from swarmpy.stack.diagnostics import StackDiagnostics
-from swarmpy.stack.warning_format import format_warnings
+from swarmpy.deploy.packing.project_files import MountSource, Project
+from swarmpy.deploy.packing.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
+from swarmpy.errors import SwarmError
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.packing.project_volumes import ProjectVolumePlan
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.workload.service import Service
-    from swarmpy.shipping.project_volumes import ProjectVolumePlan
-    from swarmpy.stack.order import StackService
 
 
 async def resolve_bind_mounts(

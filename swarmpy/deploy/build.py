@@ -9,6 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from swarmpy.compose.builds import StackImage, in_build_order
+from swarmpy.deploy.packing.builders import Builder, BuildRequest, StoredImage, pack_images
+from swarmpy.deploy.packing.copied_secrets import find_copies
+from swarmpy.deploy.packing.images import PackedImage
+from swarmpy.deploy.packing.platforms import check_runnable, needed_platforms, placement_platforms
+from swarmpy.deploy.packing.project_files import printable
+from swarmpy.deploy.packing.shipment import start_shipment
 from swarmpy.deploy.rollout.status import format_seconds
 from swarmpy.deploy.uploads import (
     check_may_upload,
@@ -21,14 +28,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.swarm_image import ImageBlob, image_name, repository
 from swarmpy.model.storage.engines import database_base
 from swarmpy.registry.platforms import Platform, host_platform, rank_platform
-from swarmpy.shipping.builders import Builder, BuildRequest, StoredImage, pack_images
-from swarmpy.shipping.copied_secrets import find_copies
-from swarmpy.shipping.images import PackedImage
-from swarmpy.shipping.platforms import check_runnable, needed_platforms, placement_platforms
-from swarmpy.shipping.project_files import printable
-from swarmpy.shipping.shipment import start_shipment
-from swarmpy.stack.builds import StackImage, in_build_order
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from swarmpy.stack.plan import DeployAction
+from swarmpy.compose.plan import DeployAction
 
 if TYPE_CHECKING:
-    from swarmpy.spec_diff.diff import ComposeKeyChange
+    from swarmpy.compose.diff.diff import ComposeKeyChange
 
 _SIGNS: Final = {DeployAction.CREATE: "+", DeployAction.UPDATE: "~", DeployAction.RETRY: "~", DeployAction.REMOVE: "-"}
 

@@ -6,8 +6,16 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from swarmpy.deploy.adoption.adopted_specs import apply_adoption
-from swarmpy.deploy.adoption.guards import check_first_use
+from swarmpy.compose.compose_defaults import reject_essential_keys
+from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
+from swarmpy.compose.docker_addresses import stale_address_warnings
+from swarmpy.compose.protection import keep_protection
+from swarmpy.compose.pull_policy import PullPolicy
+from swarmpy.compose.refusals import deploy_error
+from swarmpy.compose.removals import find_removals, refuse_removals
+from swarmpy.compose.warning_format import format_warnings
+from swarmpy.deploy.adopt_compose.adopted_specs import apply_adoption
+from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.directories import locate_directories
 from swarmpy.deploy.discovery import check_discovery
@@ -16,24 +24,16 @@ from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.stack.compose_defaults import reject_essential_keys
-from swarmpy.stack.diagnostics import StackDiagnostic, StackDiagnostics
-from swarmpy.stack.docker_addresses import stale_address_warnings
-from swarmpy.stack.protection import keep_protection
-from swarmpy.stack.pull_policy import PullPolicy
-from swarmpy.stack.refusals import deploy_error
-from swarmpy.stack.removals import find_removals, refuse_removals
-from swarmpy.stack.warning_format import format_warnings
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.admission import StackReview
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.cluster import Cluster
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.order import StackService
 
 
 async def check_stack(

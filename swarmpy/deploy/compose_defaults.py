@@ -6,16 +6,16 @@ from collections.abc import Iterable
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.compose_defaults import with_restart_default
 from swarmpy.deploy.preparation import resolve_images
 from swarmpy.model.old_formats import keep_legacy_volumes
 from swarmpy.model.workload.service import Service
-from swarmpy.stack.compose_defaults import with_restart_default
 
 if TYPE_CHECKING:
+    from swarmpy.compose.convert import ConvertedStack
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.model.cluster.cluster import Cluster
     from swarmpy.model.spec.service_spec import ServiceSpec
-    from swarmpy.stack.convert import ConvertedStack
 
 
 async def apply_compose_defaults(

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TextIO, TypeVar
 from swarmpy.errors import invalid
 
 if TYPE_CHECKING:
-    from swarmpy.clock import Clock
+    from swarmpy.util.clock import Clock
 
 T = TypeVar("T")
 

@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
+from swarmpy.compose.configs_secrets import DATA_KINDS, SECRET, StackConfigOrSecret, StackConfigOrSecretKind
+from swarmpy.compose.order import StackService
+from swarmpy.compose.plan import DeployAction
 from swarmpy.deploy.archives import restorable_parts, send_parts
 from swarmpy.deploy.batches import call_for_each
 from swarmpy.deploy.changes import PlannedChange
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference
-from swarmpy.stack.configs_secrets import DATA_KINDS, SECRET, StackConfigOrSecret, StackConfigOrSecretKind
-from swarmpy.stack.order import StackService
-from swarmpy.stack.plan import DeployAction
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -6,6 +6,10 @@ import shlex
 from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.diff.diff import replaces_tasks
+from swarmpy.compose.plan import DeployAction, DeployStep
+from swarmpy.compose.refusals import deploy_error, locate
+from swarmpy.deploy.packing.bind_mounts import abbreviate
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
@@ -13,20 +17,16 @@ from swarmpy.model.storage.engines import DATABASE_LABEL, official_postgres_base
 from swarmpy.model.storage.image_volumes import engine_volumes, inherited_paths, with_image_volumes
 from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.workload.template import lasting_template
-from swarmpy.shipping.bind_mounts import abbreviate
-from swarmpy.spec_diff.diff import replaces_tasks
-from swarmpy.stack.plan import DeployAction, DeployStep
-from swarmpy.stack.refusals import deploy_error, locate
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.diagnostics import StackDiagnostic
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.storage.unsaved_files import UnsavedDatabase
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.diagnostics import StackDiagnostic
-    from swarmpy.stack.order import StackService
 
 
 async def check_data_directories(

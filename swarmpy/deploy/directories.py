@@ -6,21 +6,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.deploy.packing.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts, eligible_nodes
 from swarmpy.deploy.shared_volumes import with_labels
 from swarmpy.model.placement.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
 from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
 from swarmpy.parsing.engine_paths import map_engine_path
-from swarmpy.shipping.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts, eligible_nodes
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.storage.host_paths import PathLocations
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.order import StackService
 
 
 async def locate_directories(

@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
+from swarmpy.compose.discovery_advice import discovery_problem
 from swarmpy.deploy.state import task_nodes
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.shared_volumes import (
@@ -16,16 +18,14 @@ from swarmpy.model.placement.shared_volumes import (
 )
 from swarmpy.model.states import NodeRole
 from swarmpy.model.storage.mounts import is_single_replica
-from swarmpy.stack.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
-from swarmpy.stack.discovery_advice import discovery_problem
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.diagnostics import StackDiagnostics
+    from swarmpy.compose.order import StackService
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.diagnostics import StackDiagnostics
-    from swarmpy.stack.order import StackService
 
 
 async def check_discovery(

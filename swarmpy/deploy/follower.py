@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import ServiceFilter
 from swarmpy.client.service_wait import ServiceWait
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.failure import explain_failure
 from swarmpy.deploy.report import DeployOutcome
 from swarmpy.deploy.rollout.group import report_converged
@@ -21,7 +21,7 @@ from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, Deplo
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy, superseded_message
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import RestartCondition
-from swarmpy.stack.warning_format import join_words
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -6,18 +6,18 @@ import asyncio
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from swarmpy.compose.refusals import locate
 from swarmpy.deploy.node_images import may_be_on_a_node
 from swarmpy.errors import Code, Problem, SwarmError
 from swarmpy.parsing.images import without_digest
 from swarmpy.registry.errors import DENIED_CODES
-from swarmpy.stack.refusals import locate
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.diagnostics import StackDiagnostic
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.diagnostics import StackDiagnostic
 
 MAX_LOOKUPS: Final = 8
 """The number of registry lookups that run at a time."""

@@ -111,8 +111,8 @@ class ServiceImageResolver:
         The digest of an image index also changes when only other platforms or attestations change. An index that cannot
         be read counts as different, so that a service does not stay on an index that the registry has deleted.
         """
-        from swarmpy.shipping.platforms import needed_platforms
-        from swarmpy.stack.pull_policy import have_same_manifests
+        from swarmpy.compose.pull_policy import have_same_manifests
+        from swarmpy.deploy.packing.platforms import needed_platforms
 
         digest = old.partition("@")[2]
         if digest == new.partition("@")[2]:

@@ -9,23 +9,23 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from swarmpy.compose.configs_secrets import SECRET
+from swarmpy.compose.files.paths import is_remote_context
+from swarmpy.compose.warning_format import join_words
+from swarmpy.deploy.packing.git import read_revision
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.spec.service_spec import IMAGE_LABEL
 from swarmpy.model.spec.swarm_image import is_swarm_image, repository
 from swarmpy.model.storage.engines import DATABASE_LABEL
-from swarmpy.shipping.git import read_revision
-from swarmpy.stack.configs_secrets import SECRET
-from swarmpy.stack.files.paths import is_remote_context
-from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.builds import StackImage
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.workload.service import SourceRevision
-    from swarmpy.stack.builds import StackImage
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.order import StackService
 
 _PLACEHOLDER: Final = f"@sha256:{'0' * 64}"
 

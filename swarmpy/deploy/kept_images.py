@@ -6,6 +6,10 @@ from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.diff.diff import replaces_tasks
+from swarmpy.compose.plan import DeployAction, DeployStep
+from swarmpy.compose.pull_policy import keeps_digest
+from swarmpy.compose.vanished_images import can_vanish
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
@@ -16,24 +20,20 @@ from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.storage.engines import is_official
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.registry.reference import is_from_tag, parse_reference
-from swarmpy.spec_diff.diff import replaces_tasks
-from swarmpy.stack.plan import DeployAction, DeployStep
-from swarmpy.stack.pull_policy import keeps_digest
-from swarmpy.stack.vanished_images import can_vanish
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.order import StackService
 
 
 class KeptImages:
-    """Decides which services of a deploy keep their current image, by the rules in `swarmpy.stack.pull_policy`.
+    """Decides which services of a deploy keep their current image, by the rules in `swarmpy.compose.pull_policy`.
 
     Those rules do not apply if the user has passed `--resolve-image`.
     """

@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
+from swarmpy.compose.convert import ConvertedStack
+from swarmpy.compose.order import StackService
 from swarmpy.errors import Code, SwarmError, not_found
 from swarmpy.model.networking.network import Network, NetworkSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import NetworkDriver
-from swarmpy.stack.convert import ConvertedStack
-from swarmpy.stack.order import StackService
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

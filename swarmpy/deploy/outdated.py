@@ -7,13 +7,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
+from swarmpy.compose.vanished_images import can_vanish
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
-from swarmpy.stack.vanished_images import can_vanish
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

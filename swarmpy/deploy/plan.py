@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from swarmpy.client.manager_check import require_current_managers
+from swarmpy.compose.diff.diff import diff_specs, replaces_tasks
+from swarmpy.compose.plan import DeployAction, DeployStep, plan_deploy
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.behavior import StackBehavior
 from swarmpy.deploy.changes import PlannedChange
@@ -29,17 +31,15 @@ from swarmpy.deploy.preparation import (
 )
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
-from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
-from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.behavior import ServiceBehavior
+    from swarmpy.compose.convert import ConvertedStack
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.networking.network import Network
     from swarmpy.model.spec.service_spec import ServiceSpec
-    from swarmpy.stack.behavior import ServiceBehavior
-    from swarmpy.stack.convert import ConvertedStack
 
 
 class StackPlan(NamedTuple):

@@ -6,23 +6,23 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.convert import ConvertedStack
+from swarmpy.compose.permissions import drop_forbidden_privileges
+from swarmpy.compose.plan import DeployAction, DeployStep
+from swarmpy.compose.protection import keep_protection
+from swarmpy.compose.removals import find_removals, find_stopped
+from swarmpy.compose.volume_switch import check_no_switch
+from swarmpy.compose.warning_format import join_words
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.placement.required_capabilities import needed_permissions
 from swarmpy.model.storage.mounts import writable_mounts
-from swarmpy.stack.convert import ConvertedStack
-from swarmpy.stack.permissions import drop_forbidden_privileges
-from swarmpy.stack.plan import DeployAction, DeployStep
-from swarmpy.stack.protection import keep_protection
-from swarmpy.stack.removals import find_removals, find_stopped
-from swarmpy.stack.volume_switch import check_no_switch
-from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.order import StackService
 
 
 async def resolve_images(

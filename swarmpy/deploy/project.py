@@ -9,11 +9,11 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from swarmpy.compose.convert import ConvertedStack, convert
+from swarmpy.compose.files.load import LoadedStack, load, project_directory
+from swarmpy.deploy.packing.git import read_revision
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import is_missing
-from swarmpy.shipping.git import read_revision
-from swarmpy.stack.convert import ConvertedStack, convert
-from swarmpy.stack.files.load import LoadedStack, load, project_directory
+from swarmpy.util.files import is_missing
 
 if TYPE_CHECKING:
     from swarmpy.deploy.listener import DeployListener, MessageListener

@@ -12,19 +12,19 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from swarmpy.compose.files.load import PROJECT_NAME_VARIABLE
 from swarmpy.deploy.listener import DeployListener
 from swarmpy.deploy.project import convert_project
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.deploys.adoption import SurveyQuery
 from swarmpy.model.states import MountType
-from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.files.load import LoadedStack
     from swarmpy.model.spec.service_spec import ServiceSpec
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.files.load import LoadedStack
 
 _Value = tuple[str, str, object]
 """A service's name, the path of a field in its spec, and one value there."""

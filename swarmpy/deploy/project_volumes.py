@@ -26,14 +26,14 @@ from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
+from swarmpy.deploy.packing.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts
+from swarmpy.deploy.packing.project_files import Project, find_content, printable
+from swarmpy.deploy.packing.project_volumes import ProjectVolume, ProjectVolumePlan, looks_like_file, path_below
 from swarmpy.model.deploys.adoption import Survey, SurveyQuery
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec
 from swarmpy.model.storage.host_paths import PathLocations
 from swarmpy.model.workload.update_defaults import is_database
-from swarmpy.shipping.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts
-from swarmpy.shipping.project_files import Project, find_content, printable
-from swarmpy.shipping.project_volumes import ProjectVolume, ProjectVolumePlan, looks_like_file, path_below
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -6,13 +6,13 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.next_run import describe_next_run, timezone_note
+from swarmpy.deploy.packing.git import SUBJECT, read_commit_field
 from swarmpy.deploy.rollout.aftermath import report_next_step, report_warnings
 from swarmpy.deploy.rollout.status import format_seconds
 from swarmpy.deploy.rollout.urls import find_urls, route_warnings
 from swarmpy.model.spec.schedule import next_run_after
-from swarmpy.shipping.git import SUBJECT, read_commit_field
-from swarmpy.stack.warning_format import join_words
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -10,6 +10,9 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.configs_secrets import load_data
+from swarmpy.compose.files.load import PROJECT_NAME_VARIABLE
+from swarmpy.compose.selection import select_services
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.deploy.images import StackImages
 from swarmpy.deploy.project import OptionsError, convert_project, load_project
@@ -17,21 +20,18 @@ from swarmpy.deploy.project_name import choose_project_name
 from swarmpy.deploy.secret_commands import run_secret_commands
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_choice
-from swarmpy.stack.configs_secrets import load_data
-from swarmpy.stack.files.load import PROJECT_NAME_VARIABLE
-from swarmpy.stack.selection import select_services
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.builds import StackImage
+    from swarmpy.compose.configs_secrets import StackConfigOrSecret
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.diagnostics import StackDiagnostic
+    from swarmpy.compose.files.load import LoadedStack
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.deploys.stack_deploy import DeployTicket
     from swarmpy.model.workload.service import SourceRevision
-    from swarmpy.stack.builds import StackImage
-    from swarmpy.stack.configs_secrets import StackConfigOrSecret
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.diagnostics import StackDiagnostic
-    from swarmpy.stack.files.load import LoadedStack
-    from swarmpy.stack.order import StackService
 
 
 @dataclass(frozen=True)

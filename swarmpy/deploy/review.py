@@ -7,27 +7,27 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.compose.placement import impossible_constraints, unmet_placement
+from swarmpy.compose.refusals import deploy_error, locate
+from swarmpy.compose.renames import check_renames
+from swarmpy.compose.selection import check_dependencies
+from swarmpy.compose.warning_format import format_warnings, join_words
 from swarmpy.deploy.admission import StackReview, review_stack
 from swarmpy.deploy.image_check import find_missing_images
 from swarmpy.deploy.images import has_placeholder
+from swarmpy.deploy.packing.platforms import check_runnable
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.shipping.platforms import check_runnable
-from swarmpy.stack.placement import impossible_constraints, unmet_placement
-from swarmpy.stack.refusals import deploy_error, locate
-from swarmpy.stack.renames import check_renames
-from swarmpy.stack.selection import check_dependencies
-from swarmpy.stack.warning_format import format_warnings, join_words
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.diagnostics import StackDiagnostic
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.diagnostics import StackDiagnostic
-    from swarmpy.stack.order import StackService
 
 LOOKUP_GRACE_S: Final = 2.0
 """How long to wait for image lookups if the deploy already has errors, so that missing images are reported too."""

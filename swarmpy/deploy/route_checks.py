@@ -9,7 +9,6 @@ from http import HTTPStatus
 from ipaddress import ip_address, ip_network
 from typing import Final, NamedTuple
 
-from swarmpy import units
 from swarmpy.errors import not_found
 from swarmpy.model.cluster.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, describe_offset
 from swarmpy.model.networking.route import EdgeSpec, TlsMode
@@ -20,6 +19,7 @@ from swarmpy.model.networking.route_status import (
     RouteListing,
     RouteStatus,
 )
+from swarmpy.util import units
 
 _PROXY_CANNOT_CONNECT: Final = (521, 522, 523)
 _PROXY_REFUSES_TLS: Final = (525, 526)

@@ -7,6 +7,9 @@ from functools import cached_property
 from typing import TYPE_CHECKING
 
 from swarmpy.client.manager_check import require_current_managers
+from swarmpy.compose.named_hosts import with_named_hosts
+from swarmpy.compose.order import all_dependencies
+from swarmpy.compose.plan import DeployAction, DeployStep, plan_deploy
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.behavior import StackBehavior, report_behaviors
 from swarmpy.deploy.checks import check_stack
@@ -17,6 +20,7 @@ from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import create_networks, list_stack_networks, unused_networks
 from swarmpy.deploy.outcome import DeploySummary
+from swarmpy.deploy.packing.git import AUTHOR, SUBJECT, read_commit_field
 from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, report_removals
 from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
 from swarmpy.deploy.rollout.urls import await_released_ports
@@ -24,20 +28,16 @@ from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.deploy_run import DesiredService, StackObject
 from swarmpy.model.workload.run_once import runs_once
-from swarmpy.shipping.git import AUTHOR, SUBJECT, read_commit_field
-from swarmpy.stack.named_hosts import with_named_hosts
-from swarmpy.stack.order import all_dependencies
-from swarmpy.stack.plan import DeployAction, DeployStep, plan_deploy
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.cluster import Cluster
     from swarmpy.model.deploys.stack_deploy import DeployTicket, StackDeploy
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.order import StackService
 
 
 class DeployRunner:

@@ -16,15 +16,15 @@ from dataclasses import replace
 from functools import partial
 from typing import IO, TYPE_CHECKING, Final
 
+from swarmpy.compose.files.paths import COMMAND_KEY
 from swarmpy.deploy.console import Console, format_effects
+from swarmpy.deploy.packing.project_files import printable
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES
-from swarmpy.shipping.project_files import printable
-from swarmpy.stack.files.paths import COMMAND_KEY
 
 if TYPE_CHECKING:
+    from swarmpy.compose.configs_secrets import SecretCommand, StackConfigOrSecret
     from swarmpy.deploy.listener import DeployListener
-    from swarmpy.stack.configs_secrets import SecretCommand, StackConfigOrSecret
 
 TIMEOUT_S: Final = 60.0
 TERMINAL_TIMEOUT_S: Final = 300.0

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from swarmpy.client import TaskFilter
+from swarmpy.compose.shared_volumes import GroupReview, global_readers
 from swarmpy.deploy.state import task_nodes
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.shared_volumes import (
@@ -22,16 +23,15 @@ from swarmpy.model.placement.shared_volumes import (
 )
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.model.storage.mounts import local_mounts
-from swarmpy.stack.shared_volumes import GroupReview, global_readers
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
+    from swarmpy.compose.diagnostics import StackDiagnostics
+    from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.model.placement.shared_volumes import SharingServices
     from swarmpy.model.workload.service import Service
-    from swarmpy.stack.convert import ConvertedStack
-    from swarmpy.stack.diagnostics import StackDiagnostics
-    from swarmpy.stack.order import StackService
 
 
 async def check_shared_volumes(

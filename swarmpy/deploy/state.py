@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.client import ServiceFilter, TaskFilter
+from swarmpy.compose.vanished_images import find_holder, vanished_cause, vanished_fix
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.stack.vanished_images import find_holder, vanished_cause, vanished_fix
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

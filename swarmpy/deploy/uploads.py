@@ -11,20 +11,20 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.build.buildah import Buildah
-from swarmpy.build.program import OutputCallback, Program
 from swarmpy.client.manager_check import require_current_managers
 from swarmpy.deploy.credentials import find_auth
+from swarmpy.deploy.packing.buildah import BuildahBuilder
+from swarmpy.deploy.packing.builders import Builder
+from swarmpy.deploy.packing.docker import DockerBuilder
+from swarmpy.deploy.packing.images import PackedImage
+from swarmpy.deploy.packing.podman import PodmanBuilder
+from swarmpy.deploy.packing.scratch import scratch_directory
+from swarmpy.deploy.packing.shipment import Shipment
 from swarmpy.errors import Code, SwarmError, invalid, precondition
+from swarmpy.image_build.buildah import Buildah
+from swarmpy.image_build.program import OutputCallback, Program
 from swarmpy.model.access.users import Role, is_granted
-from swarmpy.shipping.buildah import BuildahBuilder
-from swarmpy.shipping.builders import Builder
-from swarmpy.shipping.docker import DockerBuilder
-from swarmpy.shipping.images import PackedImage
-from swarmpy.shipping.podman import PodmanBuilder
-from swarmpy.shipping.scratch import scratch_directory
-from swarmpy.shipping.shipment import Shipment
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -15,7 +15,7 @@ from swarmpy.errors import not_supported
 from swarmpy.model.cluster.cluster import DEFAULT_ADDR_POOL, Cluster, ClusterSpec
 from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.model.reports.results import RootCertificate
-from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
+from swarmpy.util.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 _FIXED_RAFT_SETTINGS: Final = {"LogEntriesForSlowFollowers": 500, "ElectionTick": 10, "HeartbeatTick": 1}
 """Raft settings that clients expect to see but that cannot be changed."""

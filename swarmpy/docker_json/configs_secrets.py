@@ -12,7 +12,7 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.secret import Secret, SecretSpec
-from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
+from swarmpy.util.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 _NON_BASE64: Final = re.compile(r"[^A-Za-z0-9+/=]")
 S = TypeVar("S", bound=ConfigSpec | SecretSpec)

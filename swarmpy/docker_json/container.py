@@ -11,7 +11,7 @@ from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 from swarmpy.model.spec.container import ACTIVE_STATUSES, Container, ContainerState, ContainerStatus, HealthState
 from swarmpy.model.states import enum_name
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 
 def container_document(container: Container, mountpoints: Mapping[str, str], driver: str = "") -> Document:

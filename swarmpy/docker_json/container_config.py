@@ -31,7 +31,7 @@ from swarmpy.model.spec.container import Container, HostConfig, RestartKind
 from swarmpy.model.spec.kernel import DOMAIN_NAME
 from swarmpy.model.spec.service_spec import Healthcheck, Mount
 from swarmpy.model.states import MountType, enum_name
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 _IGNORED_FIELDS: Final[Mapping[str, object]] = {
     **dict.fromkeys(("Cgroup", "CgroupParent", "ContainerIDFile", "Isolation"), ""),

@@ -20,7 +20,7 @@ from swarmpy.model.spec.container import Container, ContainerNetwork, ContainerS
 from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.ports import parse_port_range
-from swarmpy.template.optional_fields import FreeFormMapping
+from swarmpy.util.template.optional_fields import FreeFormMapping
 
 _ANY_ADDRESS: Final = "0.0.0.0"
 _DEFAULT: Final = "default"

@@ -6,7 +6,6 @@ from collections.abc import Iterable, Mapping
 
 from msgspec.structs import replace
 
-from swarmpy import units
 from swarmpy.docker_json.container_network import network_documents, network_mode, original_request, port_rows
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.shared_memory import SHM, shares_memory
@@ -15,7 +14,8 @@ from swarmpy.model.spec.container import Container, ContainerState, ContainerSta
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, enum_name
 from swarmpy.model.storage.volume import LOCAL, LocalVolume
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
+from swarmpy.util import units
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 
 def container_summary(container: Container, now: float) -> Document:

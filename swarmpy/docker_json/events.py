@@ -14,7 +14,7 @@ from swarmpy.model.reports.results import Change
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.workload.service import Service
 from swarmpy.parsing.images import without_tag
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 OBJECT_TYPES: Final = ("config", "container", "image", "network", "node", "secret", "service", "volume")
 FILTERS: Final = ("event", "label", "scope", "type", *OBJECT_TYPES)

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from swarmpy import units
 from swarmpy.model.networking.endpoints import PublishMode, ServicePort
 from swarmpy.model.spec.service_spec import SHM_BYTES, Healthcheck, Isolation, Mount, PortSpec, Resources, Ulimit
 from swarmpy.model.states import MountType, enum_name
 from swarmpy.model.storage.volume import LOCAL
 from swarmpy.parsing.ports import protocol_name
-from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
+from swarmpy.util import units
+from swarmpy.util.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 Document: TypeAlias = dict[str, Any]
 INTERNAL_PUBLISH_MODE: Final = "none"

@@ -10,8 +10,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from swarmpy.digest import hex_digest
-from swarmpy.ids import ID_LENGTH, base36
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.ids import ID_LENGTH, base36
 
 HALF_ID_LENGTH: Final = 32
 _SHORT_ID_LENGTH: Final = 12

@@ -11,7 +11,6 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_cidr
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp
-from swarmpy.ids import short_id
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.network import (
     BRIDGE,
@@ -30,7 +29,8 @@ from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.parsing.ports import protocol_name
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument, sorted_by_key
+from swarmpy.util.ids import short_id
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument, sorted_by_key
 
 
 @dataclass(frozen=True)

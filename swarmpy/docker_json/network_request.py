@@ -20,7 +20,7 @@ from swarmpy.model.networking.network import (
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, enum_name
-from swarmpy.template.optional_fields import OmitEmptyDocument
+from swarmpy.util.template.optional_fields import OmitEmptyDocument
 
 _DRIVERS: Final = {"": NetworkDriver.BRIDGE, **{enum_name(driver): driver for driver in NetworkDriver}}
 ENDPOINT_MAC_API_VERSION: Final = (1, 44)

@@ -21,7 +21,7 @@ from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.reports.results import ConsensusMember, RootCertificate
 from swarmpy.model.states import enum_name
 from swarmpy.model.storage.volume import LOCAL
-from swarmpy.template.optional_fields import OmitEmptyDocument, sorted_by_key
+from swarmpy.util.template.optional_fields import OmitEmptyDocument, sorted_by_key
 
 DRIVERS: Final[Mapping[str, tuple[str, ...]]] = {
     "Log": ("fluentd", "gelf", "journald", "json-file", "local", "loki", "none", "syslog"),

@@ -18,7 +18,7 @@ from swarmpy.model.reports.results import ClusterInfo, NodeInfo
 from swarmpy.model.spec.container import Container, ContainerStatus
 from swarmpy.model.states import NodeRole
 from swarmpy.registry.reference import LEGACY_ADDRESS
-from swarmpy.template.optional_fields import FreeFormMapping
+from swarmpy.util.template.optional_fields import FreeFormMapping
 
 API_VERSION: Final = "1.51"
 """The API version reported to clients. It must match `ENGINE_VERSION`, since clients infer features from either."""

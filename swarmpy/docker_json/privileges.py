@@ -15,7 +15,7 @@ from swarmpy.docker_json.fragments import Document
 from swarmpy.errors import invalid
 from swarmpy.model.spec.seccomp import UNCONFINED
 from swarmpy.model.spec.service_spec import DEFAULT_ISOLATION, Isolation
-from swarmpy.template.optional_fields import OmitEmptyDocument
+from swarmpy.util.template.optional_fields import OmitEmptyDocument
 
 _DEFAULT, _CUSTOM, _DISABLED = "default", "custom", "disabled"
 _KNOWN: Final = ("NoNewPrivileges", "Seccomp", "AppArmor")

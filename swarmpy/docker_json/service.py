@@ -44,7 +44,7 @@ from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.rollout_progress import awaits_promotion, describe_rollout
 from swarmpy.model.workload.service import Service
-from swarmpy.template.optional_fields import OmitEmptyDocument, TruthyEmptyObject, sorted_by_key
+from swarmpy.util.template.optional_fields import OmitEmptyDocument, TruthyEmptyObject, sorted_by_key
 
 _NO_SUBNETS: Final[Mapping[str, str]] = MappingProxyType({})
 

@@ -16,7 +16,7 @@ from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.model.workload.service import Service
 from swarmpy.parsing.backup import parse_mode
 from swarmpy.parsing.routes import normalize_host, normalize_network, normalize_path, parse_scheme, parse_tls
-from swarmpy.template.optional_fields import OmitEmptyDocument
+from swarmpy.util.template.optional_fields import OmitEmptyDocument
 
 
 def policy_documents(spec: ServiceSpec) -> Document:

@@ -55,7 +55,7 @@ from swarmpy.model.states import (
 )
 from swarmpy.model.validate.ports import MAX_PORTS
 from swarmpy.parsing.ports import build_port_specs, deduplicate_ports
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 E = TypeVar("E", bound=enum.IntEnum)
 _ARCHITECTURES: Final = {"amd64": "x86_64", "aarch64": "arm64"}

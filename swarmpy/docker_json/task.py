@@ -12,7 +12,7 @@ from swarmpy.model.networking.network import Network, NetworkAddress
 from swarmpy.model.states import Runtime, TaskState, enum_name
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.model.workload.task import Task
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 
 def desired_state_name(task: Task) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy import units
+from swarmpy.util import units
 
 ZERO_TIME: Final = "0001-01-01T00:00:00Z"
 """Go's zero time, which Docker's JSON uses for something that has not happened."""

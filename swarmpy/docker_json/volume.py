@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.storage.volume import LOCAL, LocalVolume
-from swarmpy.template.optional_fields import sorted_by_key
+from swarmpy.util.template.optional_fields import sorted_by_key
 
 
 def volume_document(volume: LocalVolume) -> Document:

@@ -17,12 +17,8 @@ import msgspec
 import structlog
 from aiohttp import HttpVersion11, web
 
-from swarmpy.buildkit.build import Builder
-from swarmpy.buildkit.control import BuildKit
-from swarmpy.buildkit.session import SessionRegistry
 from swarmpy.client import Client
 from swarmpy.client.sessions import ContainerSession
-from swarmpy.clock import SystemClock
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.engine_api import container_ids, queries
 from swarmpy.engine_api.caches import ContainerSummaryCache, ServiceDocumentCache, TaskSpecCache
@@ -32,9 +28,13 @@ from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
+from swarmpy.image_build.buildkit.build import Builder
+from swarmpy.image_build.buildkit.control import BuildKit
+from swarmpy.image_build.buildkit.session import SessionRegistry
 from swarmpy.model.spec.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.states import NodeRole
 from swarmpy.parsing import lenient_json
+from swarmpy.util.clock import SystemClock
 
 log = structlog.get_logger()
 

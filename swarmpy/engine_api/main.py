@@ -13,9 +13,6 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy import log as logging
-from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.process import options, run
 from swarmpy.client import Client
 from swarmpy.client.paths import Sockets
 from swarmpy.client.paths import sockets as find_sockets
@@ -27,6 +24,9 @@ from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope, project_from_settings
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util import log as logging
+from swarmpy.util.bootstrap import startup
+from swarmpy.util.bootstrap.process import options, run
 
 IDLE_TIMEOUT_S: Final = 300.0
 """The process exits after this much idle time; swarmpyd restarts it on the next connection."""

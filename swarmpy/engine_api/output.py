@@ -14,7 +14,7 @@ from swarmpy.client.log_lines import LogLine
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 from swarmpy.engine_api.call import ApiCall
 from swarmpy.engine_api.errors import ApiError
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 STDOUT: Final = 1
 STDERR: Final = 2

@@ -15,8 +15,8 @@ from swarmpy.engine_api.call import ApiCall
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import ID_LENGTH, base36
 from swarmpy.model.spec.container import Container
+from swarmpy.util.ids import ID_LENGTH, base36
 
 LOOKUP_TIMEOUT_S: Final = 2.0
 """The timeout for asking the managers where a container runs.

@@ -15,9 +15,9 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakValueDictionary
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.rate_limit import RateLimiter
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 MAX_UNAUTHENTICATED: Final = 256
 MAX_PER_CREDENTIAL: Final = 256

@@ -7,9 +7,9 @@ import math
 from typing import Final
 
 from swarmpy.client import Client
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, faults_for
+from swarmpy.util.clock import Clock
 
 MAX_AGE_S: Final = 5.0
 _TIMEOUT_S: Final = 1.5  # the worker waits up to a second for containerd, and the user's client for two

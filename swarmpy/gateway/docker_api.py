@@ -9,7 +9,6 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import Client
 from swarmpy.engine_api.caches import ServiceDocumentCache, TaskSpecCache
 from swarmpy.engine_api.call import EngineState
@@ -22,6 +21,7 @@ from swarmpy.gateway.manager_link import ManagerLink
 from swarmpy.gateway.networks import inspect_network
 from swarmpy.gateway.registry_login import RegistryLogins
 from swarmpy.security.user_tokens import CERTIFICATE_SCHEME
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 MAX_CERTIFICATES: Final = 1000
 """Exec instances are kept for this many client certificates, the most recently used."""

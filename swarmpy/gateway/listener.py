@@ -13,13 +13,13 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.aio.cancellation import accept_connection, race
 from swarmpy.gateway.connections import Connection, ConnectionTable, HandshakeQueue
 from swarmpy.gateway.protocol import GatewaySettings
 from swarmpy.gateway.tls_stream import READ_BYTES, TlsStream
 from swarmpy.rpc.user_port import HELLO_PROTOCOL, Hello
 from swarmpy.security.tls_server import server_context
 from swarmpy.security.user_certificates import key_digest
+from swarmpy.util.aio.cancellation import accept_connection, race
 
 log = structlog.get_logger()
 

@@ -10,11 +10,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.connections import Connection, ConnectionTable
 from swarmpy.gateway.protocol import GatewayUpdate
-from swarmpy.rate_limit import RateLimiter
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 log = structlog.get_logger()
 

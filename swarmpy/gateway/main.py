@@ -13,13 +13,8 @@ from typing import Final
 import grpc.aio
 import msgspec
 
-from swarmpy import log as logging
-from swarmpy.aio.cancellation import race
-from swarmpy.bootstrap import startup
-from swarmpy.bootstrap.process import exclude_memory_from_core_dumps, run
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.engine_api.half_close import listen
 from swarmpy.engine_api.server import make_runner
 from swarmpy.gateway.connections import ConnectionTable, HandshakeQueue
@@ -33,6 +28,11 @@ from swarmpy.gateway.rpc_proxy import SERVER_OPTIONS, RpcProxy
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.user_port import Hello
+from swarmpy.util import log as logging
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.bootstrap import startup
+from swarmpy.util.bootstrap.process import exclude_memory_from_core_dumps, run
+from swarmpy.util.clock import Clock, SystemClock
 
 MAX_UPDATE_BYTES: Final = 64 * 1024 * 1024
 MANAGER_SILENCE_S: Final = 3 * UPDATE_INTERVAL_S

@@ -12,7 +12,6 @@ import grpc
 import grpc.aio
 from google.protobuf.descriptor import MethodDescriptor
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import node_pb2
 from swarmpy.client.user_transport import Metadata
 from swarmpy.errors import Code, SwarmError, invalid
@@ -24,6 +23,7 @@ from swarmpy.rpc.policy import Users, policy_of
 from swarmpy.rpc.status import NODE_KEY, STALE_KEY, to_error
 from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER
 from swarmpy.security.user_tokens import TOKEN_SCHEME, parse_user_token
+from swarmpy.util.aio.cancellation import race
 
 NODE_INFO: Final = "/swarmpy.api.v1.LocalNode/Info"
 FORWARDED_METADATA: Final = (NODE_KEY, STALE_KEY)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from swarmpy import units
 from swarmpy.errors import invalid
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.util import units
 
 PolicyFields = dict[str, Any]
 """Values for some fields of an `AutoscalingPolicy`."""

@@ -8,9 +8,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy, format_keep
+from swarmpy.util import units
 
 PolicyFields = dict[str, Any]
 """Values for some fields of a `BackupPolicy`."""

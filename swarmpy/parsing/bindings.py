@@ -9,7 +9,7 @@ from swarmpy.errors import invalid, not_supported
 from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.spec.container import PortBinding, RestartKind, RestartRule
 from swarmpy.parsing.ports import parse_port_range
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 _TRANSPORTS: Final = {"tcp": Transport.TCP, "udp": Transport.UDP}
 _ANY_ADDRESS: Final = "0.0.0.0"

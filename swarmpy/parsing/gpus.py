@@ -13,7 +13,7 @@ import msgspec
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.parsing.pairs import split_csv
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 NVIDIA: Final = "nvidia"
 ALL_GPUS: Final = -1

@@ -7,7 +7,7 @@ from typing import Any, Final, TypeVar
 
 import msgspec
 
-from swarmpy.parsing.encodings import decode_text
+from swarmpy.util.encodings import decode_text
 
 T = TypeVar("T")
 

@@ -8,9 +8,9 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import invalid, not_found, not_supported
-from swarmpy.ids import SHORT_ID_LENGTH
 from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.spec.service_spec import NetworkAttachment
+from swarmpy.util.ids import SHORT_ID_LENGTH
 
 _UNSUPPORTED_KEYS: Final = ("driver-opt", "ip6", "link-local-ip", "gw-priority")
 

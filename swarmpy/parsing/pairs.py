@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.parsing.encodings import decode_text
+from swarmpy.util.encodings import decode_text
 
 MAX_ENV_FILE_BYTES: Final = 1 << 20
 _BRACKETS: Final = re.compile(r"(?<=:)\[([^\[]*)\]$")
@@ -70,7 +70,7 @@ def normalize_host_entry(text: str) -> str:
 def read_env_file(path: Path) -> list[str]:
     """Read an `--env-file`: one `KEY=value` or `KEY` per line, skipping blank lines and `#` comments.
 
-    Values are verbatim, including quotes and spaces. For Compose's syntax, see `swarmpy.stack.files.dotenv`.
+    Values are verbatim, including quotes and spaces. For Compose's syntax, see `swarmpy.compose.files.dotenv`.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if the file cannot be read or a line is invalid.

@@ -12,7 +12,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort, Transport
 from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import enum_name
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 PROTOCOLS: Final[Mapping[str, tuple[Transport, AppProtocol]]] = {
     "tcp": (Transport.TCP, AppProtocol.TCP),

@@ -14,7 +14,7 @@ from swarmpy.errors import invalid, not_supported
 from swarmpy.model.spec.seccomp import UNCONFINED
 from swarmpy.model.spec.service_spec import DeviceMapping
 from swarmpy.parsing import lenient_json
-from swarmpy.parsing.encodings import decode_text
+from swarmpy.util.encodings import decode_text
 
 SECURITY_FIELDS: Final[Mapping[str, str]] = MappingProxyType(
     {"no-new-privileges": "no_new_privileges", "seccomp": "seccomp", "apparmor": "apparmor"}

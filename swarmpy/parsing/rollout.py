@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any, Final
 
-from swarmpy import units
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.util import units
 
 RolloutFields = dict[str, Any]
 """Values for some fields of a `RolloutPolicy`."""

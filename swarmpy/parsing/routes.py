@@ -11,11 +11,11 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from swarmpy import units
 from swarmpy.errors import invalid
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.states import enum_name
 from swarmpy.parsing.choices import parse_bool
+from swarmpy.util import units
 
 DEFAULT_HSTS_S: Final = 365 * 86400.0
 LIST_OPTIONS: Final = ("redirect-from", "allow")

@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import datetime
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.units import parse_lifetime_s
+from swarmpy.util.units import parse_lifetime_s
 
 
 def parse_time(text: str, now: float) -> float:

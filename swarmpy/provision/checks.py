@@ -8,7 +8,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from swarmpy.addresses import CONTROL_PORT, Address, is_ip_address, is_private_address
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.version_order import is_outdated_release, version_key
@@ -16,7 +15,8 @@ from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
 from swarmpy.provision.archive import ReleaseArchive
-from swarmpy.units import human_bytes, human_duration
+from swarmpy.util.addresses import CONTROL_PORT, Address, is_ip_address, is_private_address
+from swarmpy.util.units import human_bytes, human_duration
 
 MAX_CLOCK_ERROR_S: Final = 60.0
 MIN_STATE_BYTES: Final = 1 << 30

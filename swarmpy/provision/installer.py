@@ -17,11 +17,9 @@ from typing import Final, NamedTuple, Self, TypeVar
 import msgspec
 
 from swarmpy import __version__
-from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
 from swarmpy.client import Client, TaskFilter
 from swarmpy.client.contexts import RemoteContext, SshHost
 from swarmpy.client.remote import ContextConnection, RemoteSockets
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.firewall import manager_rule
@@ -34,6 +32,8 @@ from swarmpy.provision import checks, firewall, programs
 from swarmpy.provision.archive import ReleaseArchive, find_archives
 from swarmpy.provision.checks import FirstAddresses, HostFacts
 from swarmpy.provision.shell import HostShell, script
+from swarmpy.util.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
+from swarmpy.util.clock import Clock
 
 T = TypeVar("T")
 Item = TypeVar("Item")

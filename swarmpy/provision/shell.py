@@ -18,7 +18,6 @@ from importlib import resources
 from pathlib import Path
 from typing import IO, Final
 
-from swarmpy.aio.processes import spawn
 from swarmpy.client.contexts import SshHost
 from swarmpy.client.ssh import (
     EXIT_TIMEOUT_S,
@@ -30,6 +29,7 @@ from swarmpy.client.ssh import (
 )
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.host_programs import MIN_VERSIONS
+from swarmpy.util.aio.processes import spawn
 
 CALL_TIMEOUT_S: Final = 1200.0
 """The timeout of one call on a host, long enough to install packages from a slow mirror.

@@ -12,13 +12,13 @@ from urllib.parse import urlencode, urljoin
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.credentials import Credentials, Keychain
 from swarmpy.registry.errors import RegistryError
 from swarmpy.registry.response import BufferedRegistryResponse, host_of, origin
 from swarmpy.registry.transport import USER_AGENT, Request, Transport
+from swarmpy.util.clock import Clock
 
 _TOKEN: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"
 _PART: Final = re.compile(

@@ -11,7 +11,6 @@ from urllib.parse import quote, urljoin, urlsplit
 
 import msgspec
 
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthenticator, repository_scope
@@ -30,7 +29,8 @@ from swarmpy.registry.reference import Reference, is_digest
 from swarmpy.registry.response import BufferedRegistryResponse, StreamingRegistryResponse, host_of, origin
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import MAX_ERROR_BYTES, Body, RegistryRetryPolicy, Request, RetryCallback, Transport
-from swarmpy.units import is_whole_number
+from swarmpy.util.clock import Clock, SystemClock
+from swarmpy.util.units import is_whole_number
 
 Result = TypeVar("Result")
 MAX_TAG_PAGES: Final = 1000

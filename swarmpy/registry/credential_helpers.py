@@ -7,9 +7,9 @@ from dataclasses import dataclass
 from subprocess import DEVNULL
 from typing import Final
 
-from swarmpy.aio.processes import run_process
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.registry.credentials import Credentials
+from swarmpy.util.aio.processes import run_process
 
 NOT_FOUND_MESSAGE: Final = "credentials not found"
 TOKEN_USER: Final = "<token>"

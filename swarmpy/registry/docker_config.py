@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import invalid, precondition
-from swarmpy.files import write_atomic
 from swarmpy.registry.credential_helpers import CredentialHelper
 from swarmpy.registry.credentials import Credentials, decode_auth, encode_auth
 from swarmpy.registry.reference import DEFAULT_DOMAIN, LEGACY_ADDRESS, domain_of
+from swarmpy.util.files import write_atomic
 
 AUTH_CONFIG_VARIABLE: Final = "DOCKER_AUTH_CONFIG"
 """Environment variable in which CI systems pass credentials, in the JSON format of config.json."""

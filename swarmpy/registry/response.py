@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.outbound_http import is_unknown_host
-from swarmpy.proxies import redact_proxy_url
 from swarmpy.registry.errors import RegistryError, RegistryTlsError, UntrustedCertificateError, too_long_error
+from swarmpy.util.proxies import redact_proxy_url
 
 if TYPE_CHECKING:
     import aiohttp  # loaded with the first request: see `transport.Transport._send`

@@ -9,10 +9,10 @@ from types import MappingProxyType
 from typing import Final
 from urllib.parse import urlsplit
 
-from swarmpy import proxies
 from swarmpy.errors import invalid
-from swarmpy.proxies import NO_PROXIES, Proxies, read_proxies
-from swarmpy.units import parse_memory_bytes
+from swarmpy.util import proxies
+from swarmpy.util.proxies import NO_PROXIES, Proxies, read_proxies
+from swarmpy.util.units import parse_memory_bytes
 
 GIB: Final = 1 << 30
 DEFAULT_REGISTRY_VARIABLE: Final = "SWARMPY_DEFAULT_REGISTRY"

@@ -15,8 +15,6 @@ from urllib.parse import urljoin, urlsplit
 
 import tenacity
 
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, precondition
 from swarmpy.outbound_http import ThreadedDnsResolver, import_aiohttp, retry_after_s
 from swarmpy.registry.errors import MAX_RETRY_AFTER_S, RegistryError, status_error
@@ -30,6 +28,8 @@ from swarmpy.registry.response import (
 )
 from swarmpy.registry.settings import RegistrySettings, allows_plain_http
 from swarmpy.security.tls_client import client_context
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
     import aiohttp

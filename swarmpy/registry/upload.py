@@ -13,7 +13,7 @@ from swarmpy.registry.errors import RegistryError, digest_mismatch_error
 from swarmpy.registry.manifests import Descriptor, digest_of
 from swarmpy.registry.reference import Reference
 from swarmpy.registry.response import BufferedRegistryResponse, host_of
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 BlobReader = Callable[[int, int], AsyncIterator[bytes]]
 """Called with an offset and a size, yields that range of a blob. Called again for each attempt."""

@@ -11,9 +11,9 @@ import grpc
 import grpc.aio
 import structlog
 
-from swarmpy.aio.exception_groups import first_exception
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.rpc.status import MAX_DETAILS_BYTES, STATUS, to_metadata
+from swarmpy.util.aio.exception_groups import first_exception
 
 log = structlog.get_logger()
 

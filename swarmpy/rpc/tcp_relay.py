@@ -10,8 +10,8 @@ import struct
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1.task_access_pb2 import DialMessage
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 READ_BYTES: Final = 256 * 1024
 _RESET_ON_CLOSE: Final = struct.pack("ii", 1, 0)  # SO_LINGER with a zero timeout

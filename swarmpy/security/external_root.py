@@ -7,9 +7,9 @@ from cryptography.exceptions import InvalidSignature, UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 
-from swarmpy import units
 from swarmpy.errors import invalid
 from swarmpy.security.x509 import RootCaKeyPair
+from swarmpy.util import units
 
 
 def validate_external_root(cert_pem: str, key_pem: str, *, now_s: float, lifetime_s: float) -> RootCaKeyPair:

@@ -10,14 +10,14 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.addresses import Address, parse_address
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.states import NodeRole
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.sealing import seal, unseal
 from swarmpy.security.tokens import root_digest
+from swarmpy.util.addresses import Address, parse_address
+from swarmpy.util.files import write_atomic
 
 FILE: Final = "identity.msgpack"
 MAX_FORMER_ADDRS: Final = 4

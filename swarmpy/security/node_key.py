@@ -16,10 +16,10 @@ import msgspec
 
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
 from swarmpy.security.sealing import KEY_BYTES, seal, unseal
 from swarmpy.security.unlock_key import unlock_key_bytes, unlock_key_id
+from swarmpy.util.files import write_atomic
 
 FILE: Final = "node-key"
 _PURPOSE: Final = "node key"

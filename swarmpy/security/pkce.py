@@ -9,7 +9,7 @@ import base64
 import hashlib
 import re
 
-from swarmpy.ids import RandomBytes
+from swarmpy.util.ids import RandomBytes
 
 
 def new_verifier(random_bytes: RandomBytes) -> str:

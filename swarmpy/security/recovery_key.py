@@ -12,8 +12,8 @@ import re
 from typing import Final
 
 from swarmpy.errors import invalid
-from swarmpy.ids import RandomBytes
 from swarmpy.model.storage.backup_target import RepositoryAccess, TargetAccess
+from swarmpy.util.ids import RandomBytes
 
 _PREFIX: Final = "SWMREC-1-"
 _KEY_BYTES: Final = 32

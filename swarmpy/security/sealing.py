@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.ids import RandomBytes
+from swarmpy.util.ids import RandomBytes
 
 KEY_BYTES: Final = 32
 _NONCE_BYTES: Final = 12

@@ -10,9 +10,9 @@ import re
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import invalid
-from swarmpy.ids import RandomBytes, base36, new_id
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.ids import RandomBytes, base36, new_id
 
 DIGEST_LENGTH: Final = 50
 _TOKEN: Final = re.compile(r"SWMTKN-1-([0-9a-z]{50})-([0-9a-z]{25})")

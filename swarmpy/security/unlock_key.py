@@ -6,10 +6,10 @@ import base64
 import binascii
 from typing import Final
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import invalid
-from swarmpy.ids import RandomBytes
 from swarmpy.security.sealing import KEY_BYTES
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.ids import RandomBytes
 
 _PREFIX: Final = "SWMKEY-1-"
 

@@ -9,9 +9,9 @@ import re
 from dataclasses import dataclass, field
 from typing import Final
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import invalid
-from swarmpy.ids import RandomBytes, new_id
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.ids import RandomBytes, new_id
 
 TOKEN_SCHEME: Final = "token:"
 """Prefix of a credential that is a token's text. The gateway adds it to whatever a remote client sends."""

@@ -14,7 +14,6 @@ import pytest
 import requests.certs
 from aiohttp import web
 
-from swarmpy.clock import SystemClock
 from swarmpy.manager.certificates.acme_api import AcmeSettings
 from swarmpy.manager.certificates.acme_client import certificate_id
 from swarmpy.manager.certificates.orders import AcmeOrders
@@ -22,6 +21,7 @@ from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
 from swarmpy.model.networking.certificate import ACME_ACCOUNT
 from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.model.networking.route_status import EdgeNodeStatus
+from swarmpy.util.clock import SystemClock
 from tests.support.certificates import set_settings
 from tests.support.pebble import AUTHORIZATION, CHALLENGE, FINALIZE, LOCALHOST, NEW_ORDER, ORDER, run_pebble
 from tests.support.ports import free_port

@@ -10,11 +10,11 @@ from aiohttp.test_utils import TestServer
 from msgspec.structs import replace
 
 from scripts.cluster import Cluster, until
+from swarmpy.backup.restic.bucket import check_bucket_exists
 from swarmpy.errors import SwarmError
 from swarmpy.manager.backups.calls import ResticCalls
 from swarmpy.model.storage.backup_history import next_record
 from swarmpy.model.storage.backup_target import TargetCredentials
-from swarmpy.restic.bucket import check_bucket_exists
 from swarmpy.security.recovery_key import repository_access
 from tests.support import backup_servers as servers
 from tests.support.restic_repositories import create_repositories

@@ -14,14 +14,14 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import until
-from swarmpy.aio.cancellation import pending_cancellations
+from swarmpy.backup.restic.repository import open_repository
+from swarmpy.backup.restic.snapshots import MIN_KEPT
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.storage.backup import TRIAL_PARTS, BackupPoint
 from swarmpy.model.storage.backup_target import TargetCredentials
 from swarmpy.reasons import Reason
-from swarmpy.restic.repository import open_repository
-from swarmpy.restic.snapshots import MIN_KEPT
 from swarmpy.security.recovery_key import repository_access
+from swarmpy.util.aio.cancellation import pending_cancellations
 from swarmpy.worker.backup.confine import confined_to
 from tests.support import backup_servers as servers
 from tests.support.pages import ROOT
@@ -36,7 +36,7 @@ DYING_PRODUCER = """
 import asyncio, os, sys
 from pathlib import Path
 from swarmpy.model.storage.backup_target import RepositoryAccess
-from swarmpy.restic.repository import open_repository
+from swarmpy.backup.restic.repository import open_repository
 
 async def produce(write):
     await write(bytes(1_000_000))  # more than a pipe holds, so restic is reading

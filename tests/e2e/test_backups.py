@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import processes
+from swarmpy.backup.restic.snapshots import MIN_KEPT
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.backup_target import TargetAccess
-from swarmpy.restic.snapshots import MIN_KEPT
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
 from swarmpy.worker.backup.save import MANY_INDEX_FILES
 from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe

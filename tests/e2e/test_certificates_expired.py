@@ -8,11 +8,11 @@ import msgspec
 import pytest
 
 from scripts.cluster import Cluster, Node, until
+from swarmpy.backup.snapshot.reader import SnapshotFile
 from swarmpy.errors import SwarmError
 from swarmpy.model.states import NodeState
 from swarmpy.security import identity as identities
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem
-from swarmpy.snapshot.reader import SnapshotFile
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_managers
 

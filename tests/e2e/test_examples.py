@@ -15,9 +15,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
-from swarmpy.stack.order import sort_by_dependencies
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
+from swarmpy.compose.order import sort_by_dependencies
 
 EXAMPLES = Path(__file__).parents[2] / "examples"
 

@@ -13,9 +13,7 @@ from structlog.testing import capture_logs
 
 from scripts.cluster import command_line, until
 from scripts.cluster.network import LoopbackBlock
-from swarmpy.addresses import Address
 from swarmpy.client import Client
-from swarmpy.clock import SystemClock
 from swarmpy.manager import gc_tuning
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
 from swarmpy.manager.api import token_uses
@@ -28,6 +26,8 @@ from swarmpy.manager.store.watch import Watch
 from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.security import identity as identities
+from swarmpy.util.addresses import Address
+from swarmpy.util.clock import SystemClock
 from tests.support.new_cluster import new_cluster_state
 
 pytestmark = pytest.mark.e2e

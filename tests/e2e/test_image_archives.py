@@ -12,12 +12,12 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.components import ImageComponents, build_image_components
 from swarmpy.worker.image.fetch import ingest_ref

@@ -9,11 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.registry.manifests import OCI_LAYER, Descriptor
 from swarmpy.registry.settings import RegistrySettings
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.holder.blobs import HeldBlobs
 from swarmpy.worker.image.types import LayerOrigin

@@ -8,13 +8,13 @@ import shutil
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.settings import RegistrySettings
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd.types import Container, ImageRecord
 from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.collector import (

@@ -10,9 +10,9 @@ import pytest
 
 from scripts.cluster import Cluster, until
 from scripts.cluster.internet import Internet
-from swarmpy.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.util.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS
 from swarmpy.worker.machine.namespace import open_in
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("mesh", "ipv6", "haproxy")]

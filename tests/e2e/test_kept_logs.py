@@ -13,9 +13,9 @@ import pytest_asyncio
 from msgspec.structs import replace
 
 from scripts.cluster import until
-from swarmpy.addresses import USER_PORT
 from swarmpy.client import Client
 from swarmpy.model.spec.service_spec import Placement, RestartPolicy
+from swarmpy.util.addresses import USER_PORT
 from tests.support.api import expect_error
 from tests.support.swarm import Swarm, process_spec
 from tests.support.users import grant, in_stack

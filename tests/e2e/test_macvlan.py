@@ -11,11 +11,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.networking.network import NetworkRow
 from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.snapshot import NetworkSnapshot

@@ -10,8 +10,8 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import Cluster, Namespaces, Node, until
-from swarmpy.addresses import CONTROL_PORT
 from swarmpy.model.states import NodeRole, NodeState
+from swarmpy.util.addresses import CONTROL_PORT
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import other_managers, wait_for_managers, wait_for_tasks
 from tests.support.mesh import run_on_host

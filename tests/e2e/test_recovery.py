@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import Cluster, Node, until
-from swarmpy.addresses import USER_PORT
+from swarmpy.backup.snapshot.reader import SnapshotFile
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.log.wal import DEFAULT_SEGMENT_BYTES
@@ -21,7 +21,7 @@ from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import Node as NodeRow
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.states import Availability, NodeRole, NodeState
-from swarmpy.snapshot.reader import SnapshotFile
+from swarmpy.util.addresses import USER_PORT
 from tests.support.api import expect_error
 from tests.support.snapshots import write
 from tests.support.swarm import Swarm, process_spec

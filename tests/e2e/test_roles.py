@@ -19,7 +19,6 @@ from google.protobuf.message_factory import GetMessageClass
 from msgspec.structs import replace
 
 from scripts.cluster import command_line
-from swarmpy.addresses import USER_PORT
 from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
@@ -42,6 +41,7 @@ from swarmpy.rpc.policy import Runs, policy_of
 from swarmpy.rpc.status import CREDENTIAL_KEY, NODE_KEY, to_error
 from swarmpy.security import identity
 from swarmpy.security.user_tokens import TOKEN_SCHEME
+from swarmpy.util.addresses import USER_PORT
 from tests.support.api import expect_error
 from tests.support.docker_cli import Docker
 from tests.support.swarm import Swarm, process_spec

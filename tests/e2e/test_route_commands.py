@@ -9,7 +9,7 @@ import aiohttp
 import pytest
 
 from scripts.cluster import ROOT, Cluster, until
-from swarmpy.addresses import CONTROL_PORT
+from swarmpy.util.addresses import CONTROL_PORT
 from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy")]

@@ -18,12 +18,12 @@ from playwright.async_api import expect
 from yarl import URL
 
 from scripts.cluster import command_line
-from swarmpy.addresses import USER_PORT
 from swarmpy.dashboard.rendering import XTERM_FILE
 from swarmpy.dashboard.shared.commands import DEFAULT_USER
 from swarmpy.model.access.settings import AccessSpec
 from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.util.addresses import USER_PORT
 from tests.support.browser import isolated_browser, terminal_screen
 from tests.support.ports import free_port
 from tests.support.swarm import Swarm, process_spec

@@ -22,8 +22,8 @@ from aiohttp import web
 from scripts.bench.dockers import DockerDaemon
 from scripts.cluster.node import NodeLocation
 from scripts.cluster.polling import until
-from swarmpy.clock import SystemClock
 from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.builders import commit_all, isolated_buildah
 from tests.support.docker_cli import DOCKER, config_directory

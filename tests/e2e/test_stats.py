@@ -11,10 +11,10 @@ import urllib.request
 import pytest
 
 from scripts.cluster import Cluster, LoopbackBlock, until
-from swarmpy.addresses import METRICS_PORT_MANAGER, METRICS_PORT_WORKER
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.endpoints import AppProtocol
 from swarmpy.model.spec.service_spec import PortSpec
+from swarmpy.util.addresses import METRICS_PORT_MANAGER, METRICS_PORT_WORKER
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import other_managers, wait_for_tasks
 from tests.support.swarm import TARGET, process_spec

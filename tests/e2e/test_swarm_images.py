@@ -11,12 +11,12 @@ import tarfile
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.deploy.packing.parts import MIN_PART_BYTES
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.service_spec import Placement
 from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.model.states import Availability
 from swarmpy.registry.manifests import OCI_LAYER, OCI_LAYER_ZSTD
-from swarmpy.shipping.parts import MIN_PART_BYTES
 from tests.support.images import (
     Entry,
     ImageBuilder,

@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from scripts.cluster import ROOT, Node, until
 from scripts.cluster.release import RELEASES
 from swarmpy import __version__
-from swarmpy.aio.processes import run_process
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.cluster.upgrade import UpgradeArchive
@@ -24,6 +23,7 @@ from swarmpy.model.cluster.upgrade_path import SHORT_STEPS
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import NodeState, UpdateState
+from swarmpy.util.aio.processes import run_process
 from tests.e2e.test_upgrade import (
     LEVELS,
     SLEEP,

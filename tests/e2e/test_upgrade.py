@@ -18,12 +18,12 @@ from scripts.cluster.command_line import Output
 from scripts.cluster.node import COMMAND_TIMEOUT_S, STOP_TIMEOUT_S
 from scripts.cluster.release import RELEASES, export_sources, python_for
 from swarmpy import __version__
-from swarmpy.aio.processes import run_process
 from swarmpy.daemon import haproxy
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.states import NodeRole
+from swarmpy.util.aio.processes import run_process
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.managers import wait_for_tasks
 from tests.support.ports import free_port

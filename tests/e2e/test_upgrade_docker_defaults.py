@@ -10,12 +10,12 @@ import pytest
 
 from scripts.cluster import until
 from swarmpy import __version__
-from swarmpy.aio.processes import run_process
 from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.states import TaskState
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
+from swarmpy.util.aio.processes import run_process
 from tests.e2e.test_swarm_upgrade import has_level
 from tests.e2e.test_upgrade import sources_of
 from tests.support.builders import commit_all

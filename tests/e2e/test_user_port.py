@@ -14,7 +14,6 @@ import pytest
 import pytest_asyncio
 
 from scripts.cluster import Cluster, command_line, until
-from swarmpy.addresses import CONTROL_PORT, USER_PORT
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.users import Grant, Role
@@ -22,6 +21,7 @@ from swarmpy.model.states import NodeRole
 from swarmpy.rpc.status import to_error
 from swarmpy.security import identity
 from swarmpy.security.names import role_name
+from swarmpy.util.addresses import CONTROL_PORT, USER_PORT
 from tests.support.docker_cli import Docker
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
 from tests.support.registries import ScriptedRegistry

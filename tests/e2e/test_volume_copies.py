@@ -19,13 +19,13 @@ from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.api.v1 import transfers_pb2_grpc
 from swarmpy.api.v1.transfers_pb2_grpc import VolumeDataStub
 from swarmpy.client.rsync_pass import RsyncPass
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.status import to_error
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.volume.peers import SenderDialer
 from swarmpy.worker.volume.programs import RsyncReceiver, rsync_version
 from swarmpy.worker.volume.transfer_servicer import VolumeDataServicer

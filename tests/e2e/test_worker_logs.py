@@ -8,8 +8,8 @@ import pytest
 from prometheus_client import CollectorRegistry, generate_latest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.states import TaskState
+from swarmpy.util.metrics import EventLoopLagMonitor
 from swarmpy.worker.session.metrics import WorkerMetrics
 from tests.support.worker_harness import WorkerHarness, open_harness, shell
 

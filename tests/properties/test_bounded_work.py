@@ -9,8 +9,6 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarmpy import units
-from swarmpy.build.dockerfile import image_uses
 from swarmpy.model.cluster import constraints
 from swarmpy.model.spec.service_spec import (
     ContainerSpec,
@@ -32,8 +30,10 @@ from swarmpy.model.states import ModeKind, MountType
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.placeholders import NAMES, expand
 from swarmpy.parsing import mounts, ports
+from swarmpy.parsing.dockerfile import image_uses
 from swarmpy.registry.reference import parse_reference
-from swarmpy.template import TemplateStepBudget
+from swarmpy.util import units
+from swarmpy.util.template import TemplateStepBudget
 from tests.support.steps import count_steps
 
 STEPS_PER_BYTE = 300

@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from swarmpy.compose.files.interpolate import escape_dollars, interpolate
 from swarmpy.errors import Code, SwarmError
-from swarmpy.stack.files.interpolate import escape_dollars, interpolate
 from tests.support.sampling import min_examples
 
 names = st.from_regex(r"[A-Za-z_][A-Za-z0-9_]{0,8}", fullmatch=True)

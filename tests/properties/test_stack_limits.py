@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
+from swarmpy.compose.plan import plan_deploy
 from swarmpy.errors import SwarmError
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
-from swarmpy.stack.plan import plan_deploy
 from tests.support.steps import assert_linear, count_steps
 
 

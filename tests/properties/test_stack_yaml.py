@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.stack.files.tree import SourceLocation, YamlNode, dump_yaml, parse
+from swarmpy.compose.files.tree import SourceLocation, YamlNode, dump_yaml, parse
 from tests.support.sampling import min_examples
 
 HERE = SourceLocation("here", 1)

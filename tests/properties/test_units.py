@@ -6,8 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy import units
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util import units
 from tests.support.sampling import min_examples
 
 

@@ -2,10 +2,10 @@
 
 import pytest
 
+from swarmpy.compose.plan import RESTART_TIMEOUT_S
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.states import RestartCondition, RunState, TaskState
-from swarmpy.stack.plan import RESTART_TIMEOUT_S
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import Releases, service
 from tests.sim.production.stacks import MIGRATION, backend, migration, without_check

@@ -16,9 +16,9 @@ from msgspec.structs import replace
 
 from scripts.cluster import blocking_until
 from scripts.cluster.node import NodeLocation
-from swarmpy.addresses import Address
 from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials
 from swarmpy.security.recovery_key import new_recovery_key
+from swarmpy.util.addresses import Address
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.ports import free_port
 from tests.support.sshd import Laptop, SshServer

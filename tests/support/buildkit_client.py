@@ -17,16 +17,16 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from swarmpy.aio.cancellation import accept_connection
-from swarmpy.buildkit import tunnel
-from swarmpy.buildkit.api import control_pb2, gateway_pb2, secrets_pb2, session_pb2, ssh_pb2
-from swarmpy.buildkit.api.control_pb2_grpc import ControlStub
-from swarmpy.buildkit.api.gateway_pb2_grpc import LLBBridgeStub
-from swarmpy.buildkit.api.secrets_pb2_grpc import SecretsServicer, add_SecretsServicer_to_server
-from swarmpy.buildkit.api.session_pb2_grpc import FileSyncServicer, add_FileSyncServicer_to_server
-from swarmpy.buildkit.api.ssh_pb2_grpc import SSHServicer, add_SSHServicer_to_server
-from swarmpy.buildkit.api.upload_pb2_grpc import UploadServicer, add_UploadServicer_to_server
+from swarmpy.image_build.buildkit import tunnel
+from swarmpy.image_build.buildkit.api import control_pb2, gateway_pb2, secrets_pb2, session_pb2, ssh_pb2
+from swarmpy.image_build.buildkit.api.control_pb2_grpc import ControlStub
+from swarmpy.image_build.buildkit.api.gateway_pb2_grpc import LLBBridgeStub
+from swarmpy.image_build.buildkit.api.secrets_pb2_grpc import SecretsServicer, add_SecretsServicer_to_server
+from swarmpy.image_build.buildkit.api.session_pb2_grpc import FileSyncServicer, add_FileSyncServicer_to_server
+from swarmpy.image_build.buildkit.api.ssh_pb2_grpc import SSHServicer, add_SSHServicer_to_server
+from swarmpy.image_build.buildkit.api.upload_pb2_grpc import UploadServicer, add_UploadServicer_to_server
 from swarmpy.rpc.dial import unix_channel
+from swarmpy.util.aio.cancellation import accept_connection
 
 Packet = session_pb2.Packet
 _DIRECTORY: Final = 1 << 31

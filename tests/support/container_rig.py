@@ -17,11 +17,11 @@ from typing import Final, Self, TypeVar
 import msgspec
 
 from scripts.cluster import until
-from swarmpy.clock import SystemClock
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers

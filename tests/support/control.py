@@ -26,7 +26,6 @@ from swarmpy import __version__
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import node_pb2, types_pb2
 from swarmpy.errors import Code, SwarmError, invalid, not_found
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.api.deploy_writes import DeployWriter
@@ -60,6 +59,7 @@ from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import fill
+from swarmpy.util.ids import RandomBytes
 from tests.support.clock import FakeClock, IdleAwareLoop
 from tests.support.store import FakeProposer
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from swarmpy.clock import Clock
 from swarmpy.manager.certificates.acme_api import OrderProgress
 from swarmpy.manager.certificates.dns_provider import DnsAction, DnsRequest
 from swarmpy.manager.certificates.errors import IssuanceError
 from swarmpy.manager.certificates.schedule import DAY_S
 from swarmpy.security.server_certificates import new_internal_root
+from swarmpy.util.clock import Clock
 from tests.support.certificates import certificate_for_key
 
 

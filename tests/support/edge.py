@@ -21,11 +21,11 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from scripts.cluster.polling import until
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.clock import SystemClock
 from swarmpy.daemon import haproxy
 from swarmpy.model.networking.endpoints import Backend, EndpointsUpdate, HostPort, ServiceEndpoint
 from swarmpy.model.networking.route import EdgeSpec, RouteSpec
 from swarmpy.rpc.convert import to_proto
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.edge.controller import EdgeController
 from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.edge.process import HaproxyProcess

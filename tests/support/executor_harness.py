@@ -32,13 +32,13 @@ from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.executor.protocol import ExistingTaskProcess, TaskExitResult
+from swarmpy.worker.host_faults.table import Program
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import check_permitted
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
 from swarmpy.worker.oci.users import PasswdAndGroupFiles
-from swarmpy.worker.programs.table import Program
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.volume.catalog import VolumeCatalog

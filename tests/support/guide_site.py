@@ -26,9 +26,9 @@ import yaml
 
 from scripts.cluster import Namespaces, NodeLocation, blocking_until
 from scripts.cluster.internet import Internet
-from swarmpy.addresses import Address
 from swarmpy.daemon.node_file import NAME
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
+from swarmpy.util.addresses import Address
 from swarmpy.worker.machine.namespace import open_in
 from tests.support.backup_servers import LOGIN, s3_server, write_certificates
 from tests.support.builders import commit_all, isolated_buildah

@@ -8,10 +8,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from subprocess import run
 
-from swarmpy.clock import SystemClock
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.image.fetch import abort_ingest

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Availability
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.membership.new_cluster import NewClusterState, create_cluster_state
 
 

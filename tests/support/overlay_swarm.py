@@ -18,7 +18,6 @@ import dnslib
 from msgspec.structs import replace
 
 from scripts.cluster import STOP_TASKS, Namespaces, Network, Node
-from swarmpy.clock import SystemClock
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.networking.network import NetworkAddress, NetworkSpec
@@ -32,6 +31,7 @@ from swarmpy.model.spec.service_spec import (
 )
 from swarmpy.model.states import Runtime
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.instance import containerd_namespace, read_containerd_instance
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER

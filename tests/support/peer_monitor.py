@@ -9,8 +9,8 @@ from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
 
-from swarmpy.aio.repeat import Step
 from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress
+from swarmpy.util.aio.repeat import Step
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock

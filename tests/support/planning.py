@@ -13,7 +13,6 @@ from typing import Any, cast
 
 import msgspec
 
-from swarmpy.ids import new_id
 from swarmpy.manager.api.rollouts import control_update
 from swarmpy.manager.orchestrator.actions import Action
 from swarmpy.manager.orchestrator.apply import ServiceChangePlan, apply
@@ -37,6 +36,7 @@ from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.template import target_ports
+from swarmpy.util.ids import new_id
 from tests.support.cluster import FakeWorkers, Script, random_source
 
 

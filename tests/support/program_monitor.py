@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.instance import ContainerdInstance
-from swarmpy.worker.programs.monitor import ProgramMonitor
-from swarmpy.worker.programs.table import HAPROXY, Program
+from swarmpy.worker.host_faults.monitor import ProgramMonitor
+from swarmpy.worker.host_faults.table import HAPROXY, Program
 
 
 async def _never_restart() -> None:

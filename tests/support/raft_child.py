@@ -15,7 +15,6 @@ import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 
-from swarmpy import log as logging
 from swarmpy.errors import SwarmError
 from swarmpy.manager.raft.api import StateMachine
 from swarmpy.manager.raft.driver import RaftThread, RaftThreadConfig, bootstrap
@@ -23,6 +22,7 @@ from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.disk import OsDisk
 from swarmpy.manager.raft.node import RaftNodeConfig
 from swarmpy.manager.raft.types import Entry, EntryKind, LeadershipStatus, LogMetadata, SnapshotMark
+from swarmpy.util import log as logging
 
 METADATA = LogMetadata("killed", 3)
 CONFIG = RaftThreadConfig(tick_s=0.005, node=RaftNodeConfig(segment_bytes=256 * 1024, keep_entries=20))

@@ -12,7 +12,6 @@ from typing import Final
 import grpc.aio
 
 from scripts.cluster import until
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.authorization import peer_name
 from swarmpy.manager.raft.api import RaftPeer, StateMachine
@@ -37,6 +36,7 @@ from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem, new_key_pem, new_root
+from swarmpy.util.clock import SystemClock
 from tests.support.disk import FakeDisk
 from tests.support.raft_net import conf_change
 

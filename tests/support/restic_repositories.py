@@ -19,8 +19,8 @@ from typing import Final
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.poly1305 import Poly1305
 
+from swarmpy.backup.restic.process import repository_url
 from swarmpy.model.storage.backup_target import TargetAccess
-from swarmpy.restic.process import repository_url
 from swarmpy.security.recovery_key import repository_access
 
 _POLYNOMIAL: Final = "3da3358b4dc173"

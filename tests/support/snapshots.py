@@ -6,8 +6,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from swarmpy.backup.snapshot.format import SnapshotEncoder, SnapshotHeader
 from swarmpy.model.cluster.cluster import Cluster, RootCA
-from swarmpy.snapshot.format import SnapshotEncoder, SnapshotHeader
 
 CLUSTER: Final = Cluster(
     id="cluster100000000000000000", root_ca=RootCA(cert_pem="cert", key_pem="the key"), feature_level=2

@@ -17,7 +17,6 @@ import msgspec
 from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import tunnels_pb2_grpc
-from swarmpy.clock import SystemClock
 from swarmpy.manager.access.audit.log import append
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.api.authorization import Authorizer, peer_name
@@ -39,6 +38,7 @@ from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem, new_key_pem
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.session.tunnels.runner import TunnelRunner
 from tests.support.clock import FakeClock
 from tests.support.new_cluster import new_cluster_state

@@ -24,7 +24,6 @@ from swarmpy.api.v1 import (
 )
 from swarmpy.client import Client
 from swarmpy.client.paths import sockets
-from swarmpy.clock import SystemClock
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.trail import AuditTrail
@@ -58,6 +57,7 @@ from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.security.user_tokens import TOKEN_SCHEME
 from swarmpy.security.x509 import new_root
+from swarmpy.util.clock import SystemClock
 from tests.support.api import control_servicer
 from tests.support.clock import FakeClock
 from tests.support.cluster import random_source

@@ -6,10 +6,10 @@ from pathlib import Path
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.model.cluster.node import Platform
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.machine.node import NodeInfoForTasks

@@ -11,9 +11,9 @@ from pathlib import Path
 import grpc.aio
 
 from scripts.cluster.callbacks import IGNORE_NODE_UPDATES
-from swarmpy.clock import SystemClock
 from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import Runtime
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.dataplane.protocol import Applied, Counters, Hello
 from swarmpy.worker.executor.cgroup_manager import CgroupManager

@@ -13,9 +13,9 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import ExitStack, asynccontextmanager
 from typing import Any
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.errors import Code, SwarmError, invalid, not_supported, precondition
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import start_helper
 from swarmpy.worker.executor.process import ProcessExecutor

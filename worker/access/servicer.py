@@ -8,12 +8,12 @@ from typing import TYPE_CHECKING, Any
 
 from swarmpy.api.v1 import containers_pb2, task_access_pb2_grpc
 from swarmpy.api.v1 import task_access_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.states import Runtime
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.directories import TaskDirectories

@@ -12,19 +12,19 @@ from urllib.parse import quote
 
 from msgspec.structs import replace
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
 from swarmpy.model.deploys import adoption as model
 from swarmpy.model.storage.engines import is_database_path
 from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.adoption import host
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 from swarmpy.worker.machine.dockerd import container_name
 
 if TYPE_CHECKING:
-    from swarmpy.adoption.docker_engine import DockerEngine
+    from swarmpy.deploy.adopt_swarm.docker_engine import DockerEngine
 
 _LABEL: Final = "com.docker.compose."
 _PROJECT: Final = f"{_LABEL}project"

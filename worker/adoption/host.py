@@ -13,10 +13,10 @@ from collections.abc import Callable, Collection, Iterator
 from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
-from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES
 from swarmpy.linux import proc
 from swarmpy.model.deploys.adoption import PathContents
 from swarmpy.model.storage.engines import THUMBNAIL_CACHE
+from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))

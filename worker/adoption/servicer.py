@@ -13,17 +13,17 @@ from weakref import WeakValueDictionary
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.api.v1 import adoptions_pb2 as pb
 from swarmpy.api.v1 import adoptions_pb2_grpc
 from swarmpy.client.adoptions import pack, unpack
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.deploys import adoption as model
 from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
 from swarmpy.registry.credentials import Credentials
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.clock import Clock
 from swarmpy.worker.adoption import host
 from swarmpy.worker.adoption.docker import DockerState
 from swarmpy.worker.adoption.takeover import ProjectTakeover
@@ -33,7 +33,7 @@ from swarmpy.worker.volume.programs import rsync_version
 from swarmpy.worker.volume.transfers import VolumeTransfers
 
 if TYPE_CHECKING:
-    from swarmpy.adoption.docker_engine import DockerEngine
+    from swarmpy.deploy.adopt_swarm.docker_engine import DockerEngine
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -190,7 +190,7 @@ def _file_errors() -> Iterator[None]:
 
 
 def _connect(socket: str) -> contextlib.AbstractAsyncContextManager[DockerEngine]:
-    from swarmpy.adoption.docker_engine import connect  # only nodes with Docker need an HTTP client
+    from swarmpy.deploy.adopt_swarm.docker_engine import connect  # only nodes with Docker need an HTTP client
 
     return connect(f"unix://{socket}")
 

@@ -18,15 +18,15 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import quote
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import sync_file_system
-from swarmpy.ids import new_id
 from swarmpy.model.deploys.adoption import TRANSFER_ID, Adoption, DataCopy, OldContainer, Takeover, TakeoverProgress
 from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL, replaced_name, staging_name
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import sync_file_system
+from swarmpy.util.ids import new_id
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.adoption.docker import DockerState
 from swarmpy.worker.adoption.host import find_writers
 from swarmpy.worker.concurrency.fairness import run_tree_operation
@@ -36,7 +36,7 @@ from swarmpy.worker.volume.changes import ChangeTracker, PathSplitter, checkpoin
 from swarmpy.worker.volume.transfers import RESERVED_BYTES, VolumeTransfers
 
 if TYPE_CHECKING:
-    from swarmpy.adoption.docker_engine import DockerEngine
+    from swarmpy.deploy.adopt_swarm.docker_engine import DockerEngine
 
 _STAYS_STOPPED: Final = {"always": "unless-stopped", "on-failure": "no"}
 """Safe replacements for the restart policies under which dockerd would start a stopped container at the next boot."""

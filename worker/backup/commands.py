@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator
 
-from swarmpy.aio.cancellation import race
+from swarmpy.backup.restic.process import CHUNK_BYTES
+from swarmpy.backup.restic.repository import Write
 from swarmpy.errors import precondition
 from swarmpy.reasons import Reason
-from swarmpy.restic.process import CHUNK_BYTES
-from swarmpy.restic.repository import Write
-from swarmpy.units import format_duration
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.units import format_duration
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.exec_process import ExecParams, execute

@@ -7,12 +7,12 @@ import shutil
 from pathlib import Path
 from typing import Final, NoReturn
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
+from swarmpy.backup.restic.repository import Repository
 from swarmpy.errors import precondition
 from swarmpy.model.storage.backup import BackupPoint
-from swarmpy.restic.repository import Repository
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.backup.confine import confined_to
 from swarmpy.worker.concurrency.fairness import run_disk_write
 

@@ -9,13 +9,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
+from swarmpy.backup.restic.repository import Repository
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.container import Container
 from swarmpy.model.storage.backup import SavedBackup
-from swarmpy.restic.repository import Repository
-from swarmpy.units import format_duration
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.units import format_duration
 from swarmpy.worker.backup.commands import run_dump
 from swarmpy.worker.backup.confine import confined_to
 from swarmpy.worker.standalone.api import ContainerApi

@@ -14,22 +14,22 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 from weakref import WeakValueDictionary
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import backups_pb2 as pb
 from swarmpy.api.v1 import backups_pb2_grpc
-from swarmpy.clock import Clock
+from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.errors import precondition
-from swarmpy.ids import new_id
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, select_point
 from swarmpy.model.storage.backup_history import without_other_swarms
 from swarmpy.model.storage.backup_target import RepositoryAccess
-from swarmpy.restic.lock import RepositoryLock
 from swarmpy.rpc.convert import fill, from_proto
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import new_id
 from swarmpy.worker.machine.host import NodeEnvironment
 
 if TYPE_CHECKING:
-    from swarmpy.restic.repository import Repository
+    from swarmpy.backup.restic.repository import Repository
     from swarmpy.worker.standalone.api import ContainerApi
     from swarmpy.worker.volume.api import VolumeApi
 
@@ -66,7 +66,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             return response
 
     async def VerifyBackup(self, request: pb.VerifyBackupRequest, context: Any) -> pb.NodeBackupsResponse:
-        from swarmpy.restic.repository import open_repository
+        from swarmpy.backup.restic.repository import open_repository
 
         access, env = from_proto(request.repository, RepositoryAccess), self._node_env
         async with open_repository(access, env.state_dir, env.hostname) as repository:
@@ -100,7 +100,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         return pb.NodeBackupsResponse()
 
     async def FetchState(self, request: pb.FetchStateRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
-        from swarmpy.restic.process import CHUNK_BYTES
+        from swarmpy.backup.restic.process import CHUNK_BYTES
 
         await context.send_initial_metadata(())
         async with self._open(request.repository) as repository:
@@ -115,7 +115,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         self, message: pb.RepositoryAccess, run_id: str = "", clock_error_s: float = 0.0
     ) -> AsyncIterator[Repository]:
         """Open a backup repository under a lock, because a call from a former leader may still be using it."""
-        from swarmpy.restic.repository import open_repository
+        from swarmpy.backup.restic.repository import open_repository
 
         access, env = from_proto(message, RepositoryAccess), self._node_env
         async with (

@@ -10,8 +10,8 @@ from contextlib import ExitStack, asynccontextmanager
 from functools import partial
 from typing import Final, ParamSpec, TypeVar
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 
 TIME_SLICE_S: Final = 0.002
 _T = TypeVar("_T")

@@ -7,8 +7,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 FLUSH_INTERVAL_S: Final = 1.0
 

@@ -12,7 +12,7 @@ import itertools
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 
 _NEVER: Final = float("inf")
 

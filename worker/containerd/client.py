@@ -11,9 +11,9 @@ from typing import Final, Self
 import grpc.aio
 from google.protobuf.empty_pb2 import Empty
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
-from swarmpy.retry import retry
+from swarmpy.util.clock import SystemClock
+from swarmpy.util.retry import retry
 from swarmpy.worker.containerd.api.version_pb2_grpc import VersionStub
 from swarmpy.worker.containerd.containers import Containers
 from swarmpy.worker.containerd.content import ContentStoreClient

@@ -11,8 +11,8 @@ from typing import Final
 import grpc.aio
 from google.protobuf.any_pb2 import Any
 
-from swarmpy.aio.exception_groups import first_exception
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.aio.exception_groups import first_exception
 from swarmpy.worker.containerd.api import events_pb2 as pb
 from swarmpy.worker.containerd.api import task_events_pb2 as task
 from swarmpy.worker.containerd.api.events_pb2_grpc import EventsStub

@@ -5,7 +5,7 @@ from __future__ import annotations
 from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.containerd.api import images_pb2 as pb
 from swarmpy.worker.containerd.api.images_pb2_grpc import ImagesStub
 from swarmpy.worker.containerd.transport import (

@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.containerd import RECORD
-from swarmpy.digest import hex_digest
+from swarmpy.util.digest import hex_digest
 
 NO_RECORD_MESSAGE: Final = "swarmpyd has not recorded which containerd this node uses; restart it"
 

@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from swarmpy.errors import Code
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.containerd.api import leases_pb2 as pb
 from swarmpy.worker.containerd.api.leases_pb2_grpc import LeasesStub
 from swarmpy.worker.containerd.transport import SLOW_TIMEOUT_S, Transport, to_unix_time

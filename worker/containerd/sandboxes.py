@@ -9,7 +9,7 @@ neither the cleanup nor the records.
 from __future__ import annotations
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.containerd.api import sandboxes_pb2 as pb
 from swarmpy.worker.containerd.api.sandboxes_pb2_grpc import StoreStub
 from swarmpy.worker.containerd.transport import Transport

@@ -11,7 +11,7 @@ from typing import Final
 from google.protobuf.field_mask_pb2 import FieldMask
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import sync_file_system
+from swarmpy.util.files import sync_file_system
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.api import diff_pb2
 from swarmpy.worker.containerd.api import snapshots_pb2 as pb

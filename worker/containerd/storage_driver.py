@@ -8,7 +8,7 @@ from typing import Final
 
 from swarmpy.daemon.containerd import driver_record_path
 from swarmpy.errors import precondition
-from swarmpy.files import write_atomic
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.containerd.client import ContainerdConnection
 
 PREFERRED_DRIVERS: Final = ("overlayfs", "btrfs", "zfs", "native")

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.errors import Code
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.containerd.api import introspection_pb2, namespaces_pb2
 from swarmpy.worker.containerd.api.introspection_pb2_grpc import IntrospectionStub
 from swarmpy.worker.containerd.api.namespaces_pb2_grpc import NamespacesStub

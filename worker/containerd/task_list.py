@@ -7,7 +7,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.types import Process, ProcessStatus
 
 SHIM_RETRY_DELAY_S: Final = 0.5

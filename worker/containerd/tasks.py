@@ -15,9 +15,9 @@ from weakref import WeakValueDictionary
 
 from google.protobuf.any_pb2 import Any
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.retry import retry
+from swarmpy.util.clock import SystemClock
+from swarmpy.util.retry import retry
 from swarmpy.worker.concurrency.shared_lock import SharedLock
 from swarmpy.worker.containerd.api import metrics_v1_pb2, metrics_v2_pb2, task_pb2
 from swarmpy.worker.containerd.api import tasks_pb2 as pb

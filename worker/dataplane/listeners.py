@@ -14,9 +14,9 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, PublishMode, ServiceEndpoint, ServicePort
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.dataplane.dns.zone import render_vip
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, ListenKey
 from swarmpy.worker.dataplane.sockets import Port, SocketProvider

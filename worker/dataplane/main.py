@@ -20,15 +20,15 @@ from typing import Any, Final
 import structlog
 import uvloop
 
-from swarmpy import log as logs
-from swarmpy.aio.workarounds import backport_timeout_fix
-from swarmpy.bootstrap import startup, startup_error
-from swarmpy.bootstrap.child_options import exit_with_usage_error, read_options
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux.json_lines import is_listening
+from swarmpy.util import log as logs
+from swarmpy.util.aio.workarounds import backport_timeout_fix
+from swarmpy.util.bootstrap import startup, startup_error
+from swarmpy.util.bootstrap.child_options import exit_with_usage_error, read_options
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.dataplane.balancer_processes.balancers import LoadBalancerGroup
 from swarmpy.worker.dataplane.balancer_processes.launcher import child_process, default_process_count, wait_until_busy
 from swarmpy.worker.dataplane.control import ControlServer

@@ -16,11 +16,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.reports.stats_report import Traffic
 from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.dataplane import store, vip
 from swarmpy.worker.dataplane.dns.forwarder import PORT, Forwarder
 from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers

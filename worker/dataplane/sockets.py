@@ -13,9 +13,9 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.dataplane.proxy.api import TransportName
 from swarmpy.worker.machine import namespace
 

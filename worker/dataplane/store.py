@@ -12,9 +12,9 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 
 WRITE_INTERVAL_S: Final = 1.0

@@ -10,10 +10,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import connect_nonblocking
 from swarmpy.errors import SwarmError
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.protocol import (
     Message,
     TaskGone,

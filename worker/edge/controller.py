@@ -12,13 +12,13 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, EndpointsUpdate, PublishMode, Transport
 from swarmpy.model.reports.stats_report import RouteSample, Traffic
 from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.admission import ADMISSION_MAPS, LocalSourceReader, desired_admission, plan_admission

@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.machine.tcp_probes import SERIES_PROBES, probe_until_answered, start_probe
 

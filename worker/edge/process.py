@@ -18,15 +18,15 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from swarmpy.addresses import is_private_address
 from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import json_lines
 from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.deploys.adoption import SERVER_GUIDE
 from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
+from swarmpy.util.addresses import is_private_address
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener

@@ -13,13 +13,13 @@ from typing import Final
 import structlog
 from tenacity import AsyncRetrying, RetryError, retry_if_exception, stop_after_delay, wait_exponential
 
-from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import from_docker_id, to_docker_id
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import ID_LENGTH
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.spec.service_spec import Resources
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import ID_LENGTH
 from swarmpy.worker.executor.cgroups import (
     CONTROLLER_BY_CAPABILITY,
     CgroupHierarchy,

@@ -10,7 +10,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.trees import remove_tree
+from swarmpy.util.trees import remove_tree
 
 _REMOVED_PREFIX: Final = ".removed-"
 _log = structlog.get_logger()

@@ -16,12 +16,12 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import ip_address
 from typing import Final
 
-from swarmpy.addresses import PROBE_PORTS, TASK_PORTS
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, HostPort, PublishMode, ServicePort, Transport
 from swarmpy.model.states import enum_name
 from swarmpy.reasons import Reason
+from swarmpy.util.addresses import PROBE_PORTS, TASK_PORTS
+from swarmpy.util.clock import Clock
 
 PORT_RANGE: Final = TASK_PORTS
 """Ports from 30000 up are reserved for the cluster's published service ports."""

@@ -14,8 +14,8 @@ import structlog
 from msgspec import structs
 
 from swarmpy.errors import Code, SwarmError, not_supported
-from swarmpy.ids import short_id
 from swarmpy.model.networking.endpoints import HostPort, Transport
+from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_disk_write, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager

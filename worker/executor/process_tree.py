@@ -26,9 +26,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.linux import proc
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 
 _STEP_TIMEOUT_S: Final = 2.0
 """The time that a process gets to stop, or to reap its children."""

@@ -7,7 +7,7 @@ from collections.abc import Collection
 from pathlib import Path, PurePath
 from typing import Final
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.volume.mount_syscalls import mount_types
 
 RESOLVE_TIMEOUT_S: Final = 10.0

@@ -13,9 +13,9 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.executor.protocol import ExecutorListener, ExistingTaskProcess, StartedProcess, TaskExitResult
 from swarmpy.worker.taskhost.client import ExecRequest, ExecResult, StartRequest, TaskExit, TaskInfo
 from swarmpy.worker.taskhost.client import StartResponse as HostStarted

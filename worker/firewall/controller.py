@@ -8,11 +8,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster.firewall import FirewallReport, FirewallSettings, PortRule
 from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServicePort
 from swarmpy.model.networking.mesh import MeshConfig
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.firewall import plan
 from swarmpy.worker.firewall.plan import NeededRules
 from swarmpy.worker.firewall.rules import NodeUfwRules

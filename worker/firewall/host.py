@@ -10,10 +10,10 @@ from ipaddress import IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 
-from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.cluster.firewall import SAVED_RULES_PROGRAM, PortRule
+from swarmpy.util.addresses import TASK_PORTS
 from swarmpy.worker.firewall.other_programs import VPN_SERVERS
 from swarmpy.worker.firewall.plan import SSH_SERVER, HostListener
 from swarmpy.worker.machine.host import NodeEnvironment

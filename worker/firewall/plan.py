@@ -18,7 +18,6 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from ipaddress import ip_address
 from typing import Final, NamedTuple
 
-from swarmpy.addresses import ECHO_PORT
 from swarmpy.model.cluster.firewall import (
     FirewallSettings,
     PortRule,
@@ -29,6 +28,7 @@ from swarmpy.model.cluster.firewall import (
 )
 from swarmpy.model.networking.endpoints import HostPort, NodeAddress, PublishMode, ServicePort, Transport
 from swarmpy.model.networking.mesh import MeshConfig
+from swarmpy.util.addresses import ECHO_PORT
 from swarmpy.worker.machine.ufw import UfwRule
 
 OWN_COMMENT: Final = "swarmpy"

@@ -16,10 +16,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.files import write_atomic
 from swarmpy.model.cluster.firewall import SAVED_RULES_PROBLEM, FirewallReport, PortRule
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.firewall import other_programs, plan
 from swarmpy.worker.firewall.host import FirewallHost
 from swarmpy.worker.firewall.plan import HostListener, NeededRules

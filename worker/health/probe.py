@@ -12,9 +12,9 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import HostPort, TargetPort
 from swarmpy.model.spec.container import HealthState
+from swarmpy.util.clock import Clock
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.machine.listening_ports import Listener
 

@@ -7,9 +7,9 @@ import errno
 from pathlib import Path
 from typing import Final
 
-from swarmpy.aio.http_probe import abort_connection, http_get
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import HostPort, TargetPort, Transport
+from swarmpy.util.aio.http_probe import abort_connection, http_get
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult
 from swarmpy.worker.machine.listening_ports import datagram_ports, tcp_listeners

@@ -15,13 +15,13 @@ from collections.abc import AsyncIterator, Collection, Mapping
 from contextlib import aclosing
 from typing import Final
 
-from swarmpy.archive.compression import decompress_stream
-from swarmpy.clock import Clock
-from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import ImageBlob
 from swarmpy.registry.manifests import Descriptor, digest_of
-from swarmpy.units import human_bytes
+from swarmpy.util.archive.compression import decompress_stream
+from swarmpy.util.clock import Clock
+from swarmpy.util.digest import hex_digest
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
 from swarmpy.worker.containerd.types import LeaseResource, content_resource

@@ -15,12 +15,12 @@ import structlog
 
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import fill, from_proto
-from swarmpy.units import human_bytes
+from swarmpy.util.clock import Clock
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.holder.blobs import HeldBlobs
 from swarmpy.worker.holder.unpacking import KEEP_S, UnpackedUploads

@@ -9,7 +9,6 @@ from typing import Any, Final
 import grpc.aio
 import structlog
 
-from swarmpy.addresses import TASK_PORTS, Address
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
 from swarmpy.errors import Code, SwarmError
@@ -18,6 +17,7 @@ from swarmpy.rpc.server import AuthAndErrorInterceptor, serving
 from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import from_alternative_names
+from swarmpy.util.addresses import TASK_PORTS, Address
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.volume.peers import REQUEST_BYTES, VolumePeerServicer

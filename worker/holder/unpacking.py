@@ -12,10 +12,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.registry.manifests import Descriptor
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.collector import containerd_free_bytes
 from swarmpy.worker.image.unpack import LayerUnpacker

@@ -11,9 +11,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.files import write_atomic
 
 STATE_FILE: Final = "worker/checked-versions"
 MAX_VERSIONS: Final = 4096

@@ -14,12 +14,12 @@ import grpc.aio
 import structlog
 
 from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
-from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.event_bus import EventBus
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
+from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.store import ImageStore

@@ -16,7 +16,7 @@ import msgspec
 from swarmpy.docker_json.fragments import HEALTHCHECK_OPTIONS, healthcheck_document, to_nanoseconds
 from swarmpy.errors import invalid
 from swarmpy.model.spec.service_spec import ContainerSpec
-from swarmpy.units import is_whole_number, parse_duration_s
+from swarmpy.util.units import is_whole_number, parse_duration_s
 
 Document = dict[str, Any]
 MAX_CHANGE_CHARACTERS: Final = 32 * 1024

@@ -9,13 +9,13 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.ids import short_id
 from swarmpy.model.spec.image import NAMELESS
 from swarmpy.registry.manifests import OCI_MANIFEST, Descriptor, Manifest, decode, digest_of, gzip_layer_type
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import parse_reference
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import short_id
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import parse_new_name
 from swarmpy.worker.image.commit_config import CommitSettings, build_commit_config

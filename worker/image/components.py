@@ -6,10 +6,10 @@ import random
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarmpy.clock import Clock
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageCatalog
 from swarmpy.worker.image.checked_versions import CheckedVersions

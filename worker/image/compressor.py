@@ -17,10 +17,10 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.archive.compression import decompress_stream
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import LAYERS, Descriptor, digest_of, gzip_layer_type
+from swarmpy.util.archive.compression import decompress_stream
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.fetch import abort_ingest
 from swarmpy.worker.image.holds import suppress_cleanup_errors, with_lease

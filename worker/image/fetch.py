@@ -7,12 +7,12 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.errors import digest_mismatch_error
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.reference import Reference
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentWriter
 from swarmpy.worker.image.holds import suppress_cleanup_errors

@@ -9,8 +9,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 
 MAX_TRACKED_IMAGES: Final = 4096

@@ -7,12 +7,12 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from pathlib import Path
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.spec.image import NAMELESS
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.fetch import abort_ingest, retry_while_locked

@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.image.types import ProgressCallback, PullEvent
 
 Result = TypeVar("Result")

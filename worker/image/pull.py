@@ -7,13 +7,13 @@ from collections.abc import Mapping
 from contextlib import aclosing
 from dataclasses import dataclass
 
-from swarmpy.aio.exception_groups import most_severe_exception, unwrap_exception_group
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.manifests import Descriptor
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference
+from swarmpy.util.aio.exception_groups import most_severe_exception, unwrap_exception_group
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord, content_resource
 from swarmpy.worker.image.access import for_new_content

@@ -6,8 +6,6 @@ import asyncio
 import random
 from collections.abc import AsyncIterator
 
-from swarmpy.aio.exception_groups import most_severe_exception, unwrap_exception_group
-from swarmpy.clock import Clock
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.manifests import Descriptor
@@ -15,6 +13,8 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.registry.upload import Uploader
+from swarmpy.util.aio.exception_groups import most_severe_exception, unwrap_exception_group
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord
 from swarmpy.worker.image.exporter import Exporter, image_blobs

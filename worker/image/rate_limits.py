@@ -6,10 +6,10 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.errors import TOO_MANY_REQUESTS, RegistryError
+from swarmpy.util.clock import Clock
 
 FIRST_PAUSE_S: Final = 15.0
 MAX_PAUSE_S: Final = 300.0

@@ -11,7 +11,6 @@ from typing import Any, Final, TypeVar, cast
 
 from swarmpy.api.v1 import containers_pb2, images_pb2_grpc, types_pb2
 from swarmpy.api.v1 import images_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.event_bus import EventBus
@@ -27,6 +26,7 @@ from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.search import search
 from swarmpy.registry.transport import RegistryRetryPolicy
 from swarmpy.rpc.convert import to_proto
+from swarmpy.util.clock import Clock
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.image.api import ImageApi
 from swarmpy.worker.image.catalog import ImageRemovalResult

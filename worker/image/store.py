@@ -10,7 +10,6 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.client import RegistryClient
@@ -19,6 +18,7 @@ from swarmpy.registry.platforms import Platform, host_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import RegistryRetryPolicy, RetryCallback
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.types import ImageRecord, Mount, SnapshotUsage
 from swarmpy.worker.image.access import is_allowed, with_stack

@@ -14,8 +14,6 @@ from typing import IO, Final
 
 import msgspec
 
-from swarmpy.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
-from swarmpy.archive.tar import UntrustedTar
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import (
@@ -29,6 +27,8 @@ from swarmpy.registry.manifests import (
     decode,
     digest_of,
 )
+from swarmpy.util.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
+from swarmpy.util.archive.tar import UntrustedTar
 
 MAX_HEADERS_BYTES: Final = 32 << 20
 """Limit on the total size of tar headers, which are kept in memory. Allows about 60,000 members."""

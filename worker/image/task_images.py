@@ -10,14 +10,14 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES, RegistryError
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.image.access import ANY_USER, ImageUser, is_allowed
 from swarmpy.worker.image.checked_versions import CheckedVersions
 from swarmpy.worker.image.single_flight import SingleFlight

@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import Descriptor, oci_layer_type
-from swarmpy.trees import ignore_error, remove_contents
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock
+from swarmpy.util.trees import ignore_error, remove_contents
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.concurrency.flushing import flushing
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection

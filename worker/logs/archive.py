@@ -18,11 +18,11 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.logs.search import LoggedTask
 from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
+from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.logs.retention import KeptLog, TaskEnding, is_first_failure, missing_space_bytes, plan_eviction
 from swarmpy.worker.logs.stored_file import list_oldest_first, open_newest_first

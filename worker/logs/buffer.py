@@ -15,7 +15,7 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from typing import Final, TypeVar
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 from swarmpy.worker.logs.file import LogBlock, LogFile
 from swarmpy.worker.logs.format import Stream
 

@@ -17,9 +17,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive

@@ -37,7 +37,7 @@ async def find_publishing_container(socket: str, port: int) -> str:
     Raises:
         SwarmError: Docker does not respond.
     """
-    from swarmpy.adoption.docker_engine import connect  # only nodes with Docker need an HTTP client
+    from swarmpy.deploy.adopt_swarm.docker_engine import connect  # only nodes with Docker need an HTTP client
 
     async with connect(f"unix://{socket}") as engine:
         for row in await engine.get("containers/json", timeout_s=_TIMEOUT_S):

@@ -7,10 +7,10 @@ import socket
 from dataclasses import dataclass
 from pathlib import Path
 
-from swarmpy.addresses import METRICS_PORT_WORKER, Address, metrics_host
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.linux import proc
 from swarmpy.model import features
+from swarmpy.util.addresses import METRICS_PORT_WORKER, Address, metrics_host
 
 HOSTNAME_VARIABLE = "SWARMPY_HOSTNAME"
 

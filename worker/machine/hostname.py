@@ -9,10 +9,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.spec.service_spec import Mount
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.machine.host import NodeEnvironment
 
 CHECK_INTERVAL_S: Final = 5.0

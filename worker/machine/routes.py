@@ -11,9 +11,9 @@ from ipaddress import IPv4Address, IPv4Network
 from pathlib import Path
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import wait_ready
 from swarmpy.linux.interface_addresses import discard_notifications
+from swarmpy.util.clock import Clock
 
 TABLE: Final = Path("/proc/net/route")
 MAX_SUBNETS: Final = 256

@@ -10,8 +10,8 @@ import struct
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from swarmpy.aio.cancellation import wait_readable
-from swarmpy.clock import Clock, wait_with_timeout
+from swarmpy.util.aio.cancellation import wait_readable
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 CLOSED_TASK_PORT: Final = 1
 """The port to probe on a task's address. The kernel resets a connection to a closed port even if the task is busy."""

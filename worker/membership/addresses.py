@@ -9,13 +9,13 @@ from typing import Final
 import grpc
 import msgspec
 
-from swarmpy.addresses import Address, parse_address
 from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.daemon.node_address import address_family, is_local_address
 from swarmpy.errors import InvalidSpecError, Problem, precondition
 from swarmpy.rpc.dial import manager_channel
 from swarmpy.rpc.status import connect_failure_reason, to_error
 from swarmpy.security.identity import Identity
+from swarmpy.util.addresses import Address, parse_address
 from swarmpy.worker.machine import interfaces
 from swarmpy.worker.machine.host import NodeEnvironment
 

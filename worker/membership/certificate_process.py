@@ -17,14 +17,14 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.addresses import Address
-from swarmpy.aio.workarounds import backport_timeout_fix
-from swarmpy.clock import SystemClock
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security.identity import Identity
+from swarmpy.util.addresses import Address
+from swarmpy.util.aio.workarounds import backport_timeout_fix
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.join import JoinResult, request_join
 from swarmpy.worker.membership.renewal import request_renewal

@@ -10,12 +10,12 @@ import grpc.aio
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import blocking_manager_channel, manager_channel
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.renewal import NodeCertificateRenewer
 from swarmpy.worker.session.local_node import DesiredRootCaDigests

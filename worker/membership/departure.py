@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.membership.description import NodeDescriber
 from swarmpy.worker.runtime import TaskRuntime

@@ -8,11 +8,11 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.model.cluster.firewall import FirewallReport
 from swarmpy.model.cluster.node import KEPT_RELEASE_MARKER, Capability, NodeDescription
 from swarmpy.model.networking.mesh import MeshReport
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.machine import hostname, reboot, routes
 from swarmpy.worker.machine.source_addresses import host_addresses

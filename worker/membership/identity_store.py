@@ -11,14 +11,14 @@ from typing import Final
 
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.security import identity as identities
 from swarmpy.security import node_key
 from swarmpy.security.identity import Identity, with_node_address
 from swarmpy.security.sealing import KEY_BYTES, seal
 from swarmpy.security.unlock_key import unlock_key_id
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 log = structlog.get_logger()
 

@@ -9,7 +9,6 @@ import time
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError, precondition
@@ -19,6 +18,7 @@ from swarmpy.rpc.bootstrap import read_frame, write_frame
 from swarmpy.security.names import role_name
 from swarmpy.security.tls_client import client_context
 from swarmpy.security.tokens import JoinToken, parse_token, root_digest
+from swarmpy.util.addresses import Address
 
 CALL_DEADLINE_S: Final = 10.0
 _VALIDITY_ERRORS: Final = frozenset({9, 10})  # OpenSSL's X509_V_ERR_CERT_NOT_YET_VALID and _HAS_EXPIRED

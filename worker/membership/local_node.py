@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Any, cast
 
-from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import node_pb2_grpc, types_pb2
 from swarmpy.daemon.node_address import is_local_address
@@ -15,6 +14,7 @@ from swarmpy.model.cluster.node import NodeDescription
 from swarmpy.model.states import Availability
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.util.addresses import Address
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.addresses import AddressOptions, resolve_addresses
 from swarmpy.worker.membership.membership import Membership

@@ -13,14 +13,14 @@ import grpc
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc, membership_pb2, membership_pb2_grpc, node_pb2_grpc
 from swarmpy.api.v1 import node_pb2 as pb
-from swarmpy.bootstrap import startup_error
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import AsyncSupervisorClient
 from swarmpy.daemon.client import socket_path as supervisor_socket
 from swarmpy.errors import Code, SwarmError, precondition, unreached
 from swarmpy.rpc.dial import manager_channel, unix_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
+from swarmpy.util.bootstrap import startup_error
+from swarmpy.util.clock import Clock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.renewal import ordered_managers
 

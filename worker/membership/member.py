@@ -12,13 +12,10 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from swarmpy.addresses import CONTROL_PORT, parse_address
 from swarmpy.api.v1.dispatcher_pb2 import TunnelResult
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
-from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import LOST_ADDRESS_FIX, is_local_address
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
-from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.cluster.firewall import PortRule
 from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.model.reports.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
@@ -27,6 +24,9 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.security.identity import Identity, identity_directory
+from swarmpy.util.addresses import CONTROL_PORT, parse_address
+from swarmpy.util.clock import Clock
+from swarmpy.util.metrics import EventLoopLagMonitor
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.dns_client import DNS_PORT, NameServer
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER

@@ -10,12 +10,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 import msgspec
 import structlog
 
-from swarmpy.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, precondition
-from swarmpy.files import write_atomic
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.firewall import manager_rule
 from swarmpy.model.cluster.seed import SEED_FILE
@@ -23,6 +18,11 @@ from swarmpy.model.states import Availability, NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.reasons import Reason
 from swarmpy.security.identity import Identity, with_advertise_address
+from swarmpy.util.addresses import CONTROL_PORT, Address, bootstrap_address, parse_address
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import write_atomic
+from swarmpy.util.ids import RandomBytes, new_id
 from swarmpy.worker.firewall.rules import NodeUfwRules
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.addresses import (

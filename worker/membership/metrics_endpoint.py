@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from contextlib import AbstractAsyncContextManager
 from typing import TYPE_CHECKING
 
-from swarmpy.addresses import Address
-from swarmpy.metrics import EventLoopLagMonitor, serve_metrics
+from swarmpy.util.addresses import Address
+from swarmpy.util.metrics import EventLoopLagMonitor, serve_metrics
 from swarmpy.worker.dataplane.protocol import Counters
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.runtime import TaskRuntime

@@ -6,8 +6,6 @@ from dataclasses import dataclass
 
 import msgspec
 
-from swarmpy.clock import Clock
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
 from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
@@ -17,6 +15,8 @@ from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.tokens import new_token, root_digest
 from swarmpy.security.unlock_key import new_unlock_key
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 
 @dataclass(frozen=True)

@@ -14,10 +14,9 @@ import grpc
 import msgspec
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc
-from swarmpy.clock import Clock
+from swarmpy.backup.snapshot.format import SnapshotHeader
+from swarmpy.backup.snapshot.writer import SnapshotFileWriter
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import write_atomic
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model.cluster.recovery import (
     ORDER_FILE,
     REPORT_FILE,
@@ -28,8 +27,9 @@ from swarmpy.model.cluster.recovery import (
 )
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.status import to_error
-from swarmpy.snapshot.format import SnapshotHeader
-from swarmpy.snapshot.writer import SnapshotFileWriter
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import write_atomic
+from swarmpy.util.ids import RandomBytes, new_id
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.manager_process import ManagerProcess
 

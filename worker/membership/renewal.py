@@ -15,13 +15,13 @@ import structlog
 
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import node_pb2_grpc
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import manager_channel, unix_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 log = structlog.get_logger()
 

@@ -12,14 +12,14 @@ import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
 from swarmpy.linux.systemd import is_machine_shutting_down
-from swarmpy.retry import retry
 from swarmpy.rpc.dial import PING_S, manager_channel
 from swarmpy.rpc.status import TO_ANY_LEADER, to_error
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 
 # These two timeouts add up to less than the 10 s after which the supervisor kills the worker.
 _QUERY_TIMEOUT_S: Final = 1.5

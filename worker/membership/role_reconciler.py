@@ -8,9 +8,9 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.states import NodeRole
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

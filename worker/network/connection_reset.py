@@ -26,9 +26,9 @@ from ipaddress import IPv4Address
 from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, precondition
-from swarmpy.suppress import suppress_code
+from swarmpy.util.clock import Clock
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT

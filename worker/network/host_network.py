@@ -12,10 +12,10 @@ from typing import Self
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.model.spec.container import PortBinding
+from swarmpy.util.clock import Clock
 from swarmpy.worker.machine import namespace
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from swarmpy.addresses import TASK_PORTS
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.endpoints import Transport
+from swarmpy.util.addresses import TASK_PORTS
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
 from swarmpy.worker.network.link.paths import NodeNetworkConfig

@@ -12,9 +12,9 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.endpoints import EndpointsUpdate
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.records import TaskNetworkConfigStore

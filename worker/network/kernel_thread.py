@@ -10,9 +10,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 if TYPE_CHECKING:
     from swarmpy.worker.network.host_network import HostNetwork

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.network_keys import KeyRing
+from swarmpy.util.clock import Clock
 from swarmpy.worker.network.kernel_thread import NetworkThread
 
 if TYPE_CHECKING:

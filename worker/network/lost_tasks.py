@@ -25,8 +25,8 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.network.task_liveness import TcpProbeResult
 from swarmpy.worker.network.view import NetworkView, TaskAddress
 

@@ -20,8 +20,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.addresses import VXLAN_PORT
-from swarmpy.clock import Clock
 from swarmpy.daemon.node_address import default_source
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
@@ -29,6 +27,8 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.networking import network
 from swarmpy.model.networking.endpoints import HostPort, PublishMode
+from swarmpy.util.addresses import VXLAN_PORT
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TaskNamespace
 from swarmpy.worker.network import task_liveness

@@ -18,8 +18,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.network.view import TaskAddress
 
 SWEEP_DELAYS_S: Final = (0.1, 0.1, 0.2, 0.2, 0.4, *[0.5] * 10)

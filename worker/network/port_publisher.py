@@ -20,7 +20,6 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import (
     AppProtocol,
@@ -31,6 +30,7 @@ from swarmpy.model.networking.endpoints import (
     backends_for,
 )
 from swarmpy.model.networking.weights import weighted_cycle
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.dataplane.proxy.pool import backend_address
 from swarmpy.worker.network.task_liveness import BackendLivenessProber, PortAddress, ProbeFunction

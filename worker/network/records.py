@@ -18,9 +18,9 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import SwarmError
-from swarmpy.files import make_directory, write_atomic
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.network.port_publisher import DnatRoute
 from swarmpy.worker.network.wiring import TaskNetworkConfig
 

@@ -21,9 +21,9 @@ import socket
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
-from swarmpy.aio.cancellation import wait_readable
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.networking.endpoints import Transport
+from swarmpy.util.aio.cancellation import wait_readable
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.machine.tcp_probes import hide_handshake
 
 

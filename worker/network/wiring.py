@@ -12,11 +12,11 @@ import msgspec
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import precondition
-from swarmpy.ids import short_id
 from swarmpy.model.base import Model
 from swarmpy.model.networking import network
 from swarmpy.model.networking.network import NetworkRow
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
+from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint, NodePort, TaskNamespace
 

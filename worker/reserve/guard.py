@@ -13,11 +13,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.linux.syscalls import lock_memory
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.reasons import Reason
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup

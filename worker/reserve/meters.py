@@ -7,7 +7,7 @@ from typing import Final, Protocol
 
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.reasons import Reason
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.machine.kernel_files import read_file, read_number, sum_values
 from swarmpy.worker.machine.memory import read_memory, resident_bytes
 from swarmpy.worker.reserve.policy import ResourceReading

@@ -10,13 +10,13 @@ from weakref import WeakValueDictionary
 
 import grpc.aio
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import payloads_pb2 as pb
 from swarmpy.api.v1 import payloads_pb2_grpc
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.spec.payloads import archives, file_references, mounted_files, writable_archives
 from swarmpy.model.spec.secret_variables import secret_variables, variable_value
 from swarmpy.model.spec.service_spec import FileReference
+from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection

@@ -21,10 +21,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry, content_bytes, unpack_tree
-from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.spec.service_spec import FileReference
+from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry, content_bytes, unpack_tree
+from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.worker.secrets.trees import write_tree
 from swarmpy.worker.volume.mount_syscalls import mount, split_options, unmount
 

@@ -9,8 +9,8 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path, PurePosixPath
 from typing import NamedTuple
 
-from swarmpy.archive.file_tree import TreeEntry
-from swarmpy.trees import ignore_error, remove_tree
+from swarmpy.util.archive.file_tree import TreeEntry
+from swarmpy.util.trees import ignore_error, remove_tree
 
 
 class WritableTree(NamedTuple):

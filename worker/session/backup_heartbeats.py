@@ -25,10 +25,10 @@ import grpc.aio
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.workload.absence import MAX_MISSED_HEARTBEATS, MAX_MISSED_IN_PARTITION
 from swarmpy.rpc.status import TO_ANY_LEADER
+from swarmpy.util.clock import Clock, wait_with_timeout
 
 SILENT_AFTER_PERIODS: Final = 1.5
 SILENT_AFTER_PERIODS_IN_FAILOVER: Final = 2.5

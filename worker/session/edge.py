@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.clock import Clock
 from swarmpy.daemon import haproxy
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.errors import SwarmError
@@ -20,10 +19,11 @@ from swarmpy.model.cluster.host_programs import ProgramUse
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.reports.stats_report import RouteSample, Traffic
 from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
+from swarmpy.util.clock import Clock
+from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 from swarmpy.worker.machine.source_addresses import local_sources
-from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 
 if TYPE_CHECKING:

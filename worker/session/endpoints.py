@@ -20,13 +20,13 @@ from typing import Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import UnservedPort
 from swarmpy.model.networking.endpoints import EndpointsUpdate, Transport, decoder
 from swarmpy.model.reports.stats_report import Traffic
 from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.protocol import Applied, ClientWaiting, Counters, Hello, PortCleared, PortProblem
 from swarmpy.worker.network.task_liveness import PortAddress
 

@@ -16,10 +16,10 @@ import msgspec
 import structlog
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
 from swarmpy.linux import syscalls
 from swarmpy.model.logs.search import LogQuery, LogSelector
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.logs.catalog import LogCatalog
 from swarmpy.worker.logs.scan import ScanJob, scan_from_file
 

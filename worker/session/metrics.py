@@ -10,8 +10,8 @@ from prometheus_client import CollectorRegistry
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from swarmpy.metrics import EventLoopLagMonitor
 from swarmpy.model.states import enum_name
+from swarmpy.util.metrics import EventLoopLagMonitor
 from swarmpy.worker.dataplane.protocol import Counters
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.network.peers.monitor import PeerMonitor

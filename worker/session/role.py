@@ -10,9 +10,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

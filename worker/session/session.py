@@ -19,12 +19,9 @@ import grpc
 import grpc.aio
 import structlog
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import dispatcher_pb2_grpc, node_pb2, node_pb2_grpc
 from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.model.cluster.firewall import FirewallSettings
 from swarmpy.model.cluster.node import Capability, NodeDescription, NodeSecurity
@@ -35,6 +32,9 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto
 from swarmpy.rpc.dial import PING_S
 from swarmpy.rpc.status import RELAY_KEY, connect_failure_reason, is_untrusted_peer, to_error
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.assignments import AssignmentChanges, AssignmentReferences, diff, resolve
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.logs.catalog import LogCatalog

@@ -8,9 +8,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import write_atomic
 
 WRITE_INTERVAL_S: Final = 1.0
 _log: Final = structlog.get_logger()

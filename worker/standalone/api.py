@@ -11,16 +11,16 @@ from weakref import WeakValueDictionary
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
-from swarmpy.ids import new_id, short_id
 from swarmpy.model.spec.container import ACTIVE_STATUSES, Container, ContainerConfig
 from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.states import Runtime
 from swarmpy.model.validate import validate_container
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
-from swarmpy.suppress import suppress_code
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import new_id, short_id
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.concurrency.shared_lock import SharedLock

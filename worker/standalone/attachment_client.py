@@ -8,10 +8,10 @@ from typing import cast
 from swarmpy.api.v1 import attachments_pb2 as pb
 from swarmpy.api.v1 import attachments_pb2_grpc as pb_grpc
 from swarmpy.api.v1 import types_pb2 as types
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.model.networking.network import NetworkRow
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.util.ids import RandomBytes, new_id
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
 from swarmpy.worker.standalone.network_attacher import AttachmentSyncResponse

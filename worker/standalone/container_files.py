@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeVar
 
-from swarmpy.archive import tar
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.reasons import Reason
+from swarmpy.util.archive import tar
 
 CHUNK_BYTES: Final = 256 * 1024
 INJECTED_FILES: Final = frozenset({"/.dockerenv", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"})
@@ -65,7 +65,7 @@ def pack(ref: str, path: str, out: int, *, follow: bool) -> None:
 def unpack(
     ref: str, path: str, source: int, *, owners: bool, replace: bool = False, owner: tuple[int, int] | None = None
 ) -> None:
-    """Extract a tar archive into a directory. The options are those of `swarmpy.archive.tar.unpack`.
+    """Extract a tar archive into a directory. The options are those of `swarmpy.util.archive.tar.unpack`.
 
     Raises:
         SwarmError: NOT_FOUND if the directory does not exist; INVALID_ARGUMENT if the input is not an archive.

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.event_bus import EventBus
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.spec.container import Container, HealthState
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.standalone.events import (
     DEFAULT_STOP_DETAILS,

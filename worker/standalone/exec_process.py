@@ -11,14 +11,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final, TypeVar
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid, precondition
-from swarmpy.ids import new_id
 from swarmpy.model.spec.container import Container, ContainerStatus
-from swarmpy.retry import retry
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import new_id
+from swarmpy.util.retry import retry
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree

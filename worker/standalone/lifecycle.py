@@ -7,14 +7,14 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.backoff import exponential_s
 from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.model.spec.container import ContainerConfig, PortBinding, RestartKind, RestartRule
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import ServiceVersion, version_id
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
-from swarmpy.units import is_whole_number
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.standalone.record import ContainerRecord
 

@@ -11,9 +11,9 @@ from typing import Any, Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timer, Timers
 from swarmpy.worker.standalone.event_feed import ContainerEventPublisher

@@ -11,11 +11,11 @@ from typing import Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
 from swarmpy.worker.standalone import lifecycle, networks
 from swarmpy.worker.standalone.local.store import LocalNetworks

@@ -12,13 +12,13 @@ from collections.abc import Callable, Container, Iterable, Mapping
 import msgspec
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.networking.network import BRIDGE, NONE, NetworkAddress, is_exclusive_mode, is_network_mode
 from swarmpy.model.spec.container import ContainerConfig
 from swarmpy.model.spec.service_spec import NetworkAttachment
 from swarmpy.model.validate.network import check_networks, check_standalone_options
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.standalone.record import ContainerRecord
 

@@ -9,10 +9,10 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.spec.container import ContainerConfig, PortBinding
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.machine.transient_errors import read_record
 

@@ -15,8 +15,8 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux import proc
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.containerd.types import PAUSED_STATUSES
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.exec_process import EXEC_ID_PREFIX, ExecProcess, call_with_retry

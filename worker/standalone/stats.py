@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking import network
 from swarmpy.model.reports.usage import ContainerFigures
 from swarmpy.model.spec.container import Container
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.types import TaskMetrics
 from swarmpy.worker.standalone.api import ContainerApi
 

@@ -8,10 +8,10 @@ from contextlib import aclosing, suppress
 from typing import Final, cast
 
 from swarmpy.api.v1 import containers_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.container import Container
 from swarmpy.rpc.convert import to_proto
+from swarmpy.util.clock import Clock
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.logs.follow import LogRange, read_log
 from swarmpy.worker.logs.format import Stream

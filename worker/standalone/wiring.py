@@ -6,10 +6,10 @@ import random
 from collections.abc import Iterable
 from pathlib import Path
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.model.spec.service_spec import Mount
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.container.components import ContainerSubsystem

@@ -11,9 +11,9 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.states import Runtime
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.task.tracked_task import TrackedTask
 

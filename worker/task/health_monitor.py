@@ -12,12 +12,12 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import CheckResult, HealthState
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.health_policy import admits_other_tasks, decide_unhealthy, recovery_time_s
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.health.check_runner import CheckRunner
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind

@@ -4,7 +4,7 @@ Files are replaced atomically by rename, so they survive a worker crash intact. 
 machine crash, and a task whose file is missing is reported as lost.
 
 While the disk stalls, changes wait in memory. The operations that rely on a record first wait for the same writer
-(`worker/programs/disk.py`).
+(`worker/host_faults/disk.py`).
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Final, Protocol
 import msgspec
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.spec.container import CheckResult
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import LocalRestarts, TaskStatus
+from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.task.outcome import TaskOutcome

@@ -13,11 +13,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock
 from swarmpy.daemon.state import TASKS_STOPPED
 from swarmpy.model.workload.local_restart import ACKNOWLEDGEMENT_WAIT_S
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock
 from swarmpy.worker.task.state import NEVER
 
 FIRST_SESSION_WAIT_S: Final = 10.0

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from swarmpy.clock import Clock, until_tick_s
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.machine.kernel_files import find_value, read_file
 
 INTERVAL_S: Final = 2.0

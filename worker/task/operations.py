@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Any, Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.networking.endpoints import HostPort, PortHistory, Transport
 from swarmpy.model.spec.service_spec import RestartPolicy
@@ -22,7 +21,8 @@ from swarmpy.model.states import HealthAction, RestartCondition, Runtime, TaskSt
 from swarmpy.model.workload.local_restart import plan_local_restart
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult

@@ -10,9 +10,9 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
-from swarmpy.retry import retry
+from swarmpy.util.clock import Clock
+from swarmpy.util.retry import retry
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.task.error_boundary import error_boundary
 

@@ -10,7 +10,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.executor.protocol import TaskExitResult, signal_name
 
 _MAX_OUTPUT_LENGTH: Final = 200

@@ -6,9 +6,9 @@ from collections.abc import Callable, Coroutine
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import HostPort, SmokeTest, TargetPort
 from swarmpy.model.spec.container import HealthState
+from swarmpy.util.clock import Clock
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.health.other_listeners import describe_listeners, may_still_open
 from swarmpy.worker.health.port_wait import ListeningPortTracker

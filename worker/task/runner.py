@@ -15,14 +15,14 @@ from typing import TYPE_CHECKING, Final, Protocol
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import HealthState
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment, AssignmentChanges
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess, TaskExitResult

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import HostPort, SmokeTest
 from swarmpy.model.workload.smoke_test import SmokeTestResult, compare_statuses, is_server_error, is_working
+from swarmpy.util.clock import Clock
 from swarmpy.worker.health import smoke_test
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.task_prober import TaskProber

@@ -10,10 +10,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.states import Runtime
 from swarmpy.model.workload.task import TaskStatus
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 from swarmpy.worker.machine.listening_ports import Listener, listeners_in_session, sent_datagrams, tcp_listeners

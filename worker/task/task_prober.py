@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.health.checks import HealthCheckConfig, with_host_ports
 from swarmpy.worker.health.probe import NOT_RUN_PREFIX, ProbeResult, not_run_result

@@ -10,13 +10,13 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
-from swarmpy.aio.processes import run_process
 from swarmpy.daemon.installation import WATCHDOG_MODULE, Installation
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import sync_directory, sync_file_system
 from swarmpy.linux import proc
 from swarmpy.model.cluster.upgrade import UpgradeArchive
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.processes import run_process
+from swarmpy.util.files import sync_directory, sync_file_system
+from swarmpy.util.units import human_bytes
 
 RESERVED_BYTES: Final = 64 * 1024 * 1024
 """The space that an upgrade leaves free, since the Raft log and the tasks may use the same disk."""

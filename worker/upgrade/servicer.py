@@ -12,19 +12,19 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.api.v1 import upgrades_pb2 as pb
 from swarmpy.api.v1 import upgrades_pb2_grpc
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.installation import FAILURE_RECORD, Installation
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.settings import DATAPLANE, WORKER
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model.cluster.upgrade import NOT_INSTALLED, UPLOADS, UpgradeArchive, upload_name
 from swarmpy.rpc.convert import from_proto
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.upgrade import files
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them

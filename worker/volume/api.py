@@ -16,7 +16,7 @@ import structlog
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error, owning_stack
-from swarmpy.trees import disk_usage_bytes
+from swarmpy.util.trees import disk_usage_bytes
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively, run_tree_operation
 from swarmpy.worker.volume.catalog import VolumeCatalog, VolumeWithPath
 from swarmpy.worker.volume.store import Volume

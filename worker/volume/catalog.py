@@ -16,12 +16,12 @@ from weakref import WeakValueDictionary
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL, owning_stack
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import short_id
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.task_list import ListProcesses, list_with_statuses
 from swarmpy.worker.containerd.types import Process, ProcessStatus

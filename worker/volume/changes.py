@@ -13,8 +13,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid
+from swarmpy.util.clock import Clock
 from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.programs import Sink, read_program, run_program
 

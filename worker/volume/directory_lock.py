@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.files import try_lock
+from swarmpy.util.files import try_lock
 
 WAIT_S: Final = 5.0
 _POLL_INTERVAL_S: Final = 0.05

@@ -20,8 +20,8 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_system_path
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.volume.mount_syscalls import mount_points
 
 _FILE: Final = "directory-mounts.json"

@@ -12,11 +12,11 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.api.v1 import host_paths_pb2_grpc
 from swarmpy.errors import precondition
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_system_path
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
 from swarmpy.worker.volume.mount_syscalls import mount_types
 

@@ -29,10 +29,10 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.storage.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
-from swarmpy.trees import is_empty_directory, iter_names, remove_contents
+from swarmpy.util.files import sync_file_system, write_atomic
+from swarmpy.util.trees import is_empty_directory, iter_names, remove_contents
 from swarmpy.worker.volume.store import copy_metadata
 
 EMPTY_LISTING: Final = b"{}"

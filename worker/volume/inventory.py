@@ -9,11 +9,11 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.mounts import is_local_device
 from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
 from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore

@@ -24,9 +24,9 @@ from weakref import WeakValueDictionary
 
 import structlog
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.clock import SystemClock
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.volume import mount_syscalls
 from swarmpy.worker.volume.options import MountArguments, mount_error, parse_mount_arguments
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers

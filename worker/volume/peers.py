@@ -27,7 +27,6 @@ import grpc
 import grpc.aio
 import structlog
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole
@@ -36,6 +35,7 @@ from swarmpy.rpc.policy import PACKAGE
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import from_alternative_names
+from swarmpy.util.aio.cancellation import race
 from swarmpy.worker.volume.programs import Sink
 
 RunSender: TypeAlias = Callable[[AsyncIterator[bytes], Sink], Awaitable[None]]

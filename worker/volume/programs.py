@@ -16,10 +16,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from swarmpy.aio.cancellation import race, wait_readable
-from swarmpy.aio.exception_groups import unwrap_exception_group
-from swarmpy.aio.processes import spawn
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.util.aio.cancellation import race, wait_readable
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.processes import spawn
 
 Sink: TypeAlias = Callable[[bytes], Awaitable[object]]
 

@@ -9,8 +9,8 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.storage.volume_copy import MAX_REMOVALS
+from swarmpy.util.files import write_atomic
 
 _FILE: Final = "removed-volumes.json"
 _log = structlog.get_logger()

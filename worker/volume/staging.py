@@ -13,11 +13,11 @@ from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Final
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
 from swarmpy.errors import invalid
 from swarmpy.model.storage.copy_check import CopyCheck
-from swarmpy.trees import iter_names
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock
+from swarmpy.util.trees import iter_names
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.changes import PathSplitter, checkpoint

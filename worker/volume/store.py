@@ -27,15 +27,15 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, not_found, precondition
-from swarmpy.files import sync_directory, sync_file_system, write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL, check_volume_name, is_volume_name
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
 from swarmpy.reasons import Reason
-from swarmpy.trees import is_empty_directory, iter_names, remove_tree
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import sync_directory, sync_file_system, write_atomic
+from swarmpy.util.trees import is_empty_directory, iter_names, remove_tree
 from swarmpy.worker.machine.transient_errors import is_shortage, read_record
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog

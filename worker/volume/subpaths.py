@@ -18,8 +18,8 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.volume.mount_syscalls import MS_BIND, MS_REC
 from swarmpy.worker.volume.options import MountArguments
 

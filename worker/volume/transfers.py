@@ -17,13 +17,13 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
-from swarmpy.files import sync_file_system
 from swarmpy.model.storage.volume import LOCAL, check_volume_name, owning_stack
 from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL, replaced_name, staging_labels, staging_name
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock
+from swarmpy.util.files import sync_file_system
+from swarmpy.util.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.concurrency.flushing import flushing
 from swarmpy.worker.containerd.types import Process

@@ -8,7 +8,6 @@ from typing import Any, Final
 import structlog
 
 from swarmpy.api.v1.control_pb2 import CheckSpecRequest, CheckSpecResponse
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.audit import log as audit_log
 from swarmpy.manager.access.audit.records import call_record, changed_targets, request_targets
@@ -18,8 +17,9 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access.audit import AuditRecord, AuditTarget
-from swarmpy.rate_limit import RateLimiter
 from swarmpy.rpc.policy import Audit, policy_of
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 log = structlog.get_logger()
 

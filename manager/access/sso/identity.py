@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.sso import IssuerKind, IssuerSpec, SsoRule
+from swarmpy.util.digest import hex_digest
 
 MAX_NAME_LENGTH: Final = 200
 _EMAIL_CLAIMS: Final = ("email", "email_verified", "xms_edov")

@@ -11,12 +11,12 @@ from urllib.parse import quote
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.sso.http import IssuerHttp, IssuerRequest, issuer_error
 from swarmpy.model.access.sso import IssuerKind, IssuerSpec
 from swarmpy.model.validate.sso import is_secure_url
-from swarmpy.rate_limit import RateLimiter
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 if TYPE_CHECKING:
     from joserfc.jwk import Key

@@ -7,9 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Final, NoReturn
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.tunnels.registry import Tunnel, TunnelRegistry
@@ -17,6 +15,8 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.tunnel import raise_for_result
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
 
 OPEN_TIMEOUT_S: Final = 8.0
 """The time limit for opening a tunnel. It is below a client's default timeout, so that the client learns the cause."""

@@ -9,7 +9,6 @@ from typing import Any, Final
 
 import grpc
 
-from swarmpy.aio.cancellation import race, run_to_completion
 from swarmpy.errors import invalid
 from swarmpy.manager.access.audit.trail import AuditTrail
 from swarmpy.manager.access.caller import current_caller
@@ -21,6 +20,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.policy import PACKAGE, Audit, policy_of
 from swarmpy.rpc.status import NODE_KEY
+from swarmpy.util.aio.cancellation import race, run_to_completion
 
 _GREETING_SERVICE: Final = f"{PACKAGE}TaskAccess/"
 """The service whose clients send their first request only after the node has responded."""

@@ -8,13 +8,13 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import tunnels_pb2 as pb
 from swarmpy.api.v1 import tunnels_pb2_grpc
 from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.ids import RandomBytes, new_id
 from swarmpy.rpc.tunnel import TUNNEL_KEY
 from swarmpy.security.names import CertificateSubject
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_TUNNELS: Final = 256
 

@@ -16,8 +16,8 @@ from typing import Final, Protocol, TypeAlias
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.raft.log.errors import corrupt_file_error, wrong_key_error
+from swarmpy.util.ids import RandomBytes
 
 CODEC_PLAIN: Final = 0
 CODEC_AES_GCM: Final = 1

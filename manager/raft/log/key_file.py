@@ -11,11 +11,11 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import write_atomic
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.raft.log.crypt import SECRET_BYTES, LogEncryptionKey
 from swarmpy.manager.raft.log.errors import RECOVERY_HINT, newer_format_error
 from swarmpy.security.sealing import seal, unseal
+from swarmpy.util.files import write_atomic
+from swarmpy.util.ids import RandomBytes
 
 KEY_FILE: Final = "raft-key"
 FORMAT_VERSION: Final = 1

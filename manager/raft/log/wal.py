@@ -22,7 +22,7 @@ from swarmpy.manager.raft.log.disk import Disk, File
 from swarmpy.manager.raft.log.errors import LogFailedError, disk_full_error, invalid_append_error, is_disk_full
 from swarmpy.manager.raft.log.replay import AppendPosition, ReplayedLog, WalSegment, segment_name
 from swarmpy.manager.raft.types import NO_MEMBER, Entry, LogMetadata, PersistentRaftState, SnapshotMark
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 DEFAULT_SEGMENT_BYTES: Final = 16 * 1024 * 1024
 # Space that is set aside so that votes and snapshot records can be written even when the disk is full.

@@ -9,13 +9,13 @@ from typing import Final
 from google.protobuf.message import DecodeError
 
 from swarmpy import __version__
-from swarmpy.addresses import parse_address
 from swarmpy.api.v1 import raft_pb2 as pb
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.raft.api import RaftPeer
 from swarmpy.manager.raft.types import NO_MEMBER, LogMetadata
 from swarmpy.model.states import NodeRole
 from swarmpy.security.names import CertificateSubject
+from swarmpy.util.addresses import parse_address
 
 PROTOCOL_MIN: Final = 1
 PROTOCOL_MAX: Final = 1

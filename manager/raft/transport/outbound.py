@@ -12,17 +12,17 @@ from typing import Final, Protocol, TypeAlias
 import grpc.aio
 import structlog
 
-from swarmpy.aio.cancellation import raise_if_cancelled
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1 import raft_pb2 as pb
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft.transport.handshake import check_hello, make_hello, read_hello
 from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
 from swarmpy.manager.raft.types import LogMetadata, Message
 from swarmpy.rpc.dial import peer_channel
 from swarmpy.security.identity import Identity
+from swarmpy.util.aio.cancellation import raise_if_cancelled
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock
 
 MESSAGE_OVERHEAD_BYTES = 64
 

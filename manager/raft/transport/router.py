@@ -11,7 +11,6 @@ from typing import Any, Final, Protocol
 import grpc.aio
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.raft import files
 from swarmpy.manager.raft.api import RaftPeer
@@ -24,6 +23,7 @@ from swarmpy.manager.raft.transport.inbound import InboundPeerStream
 from swarmpy.manager.raft.transport.outbound import OutboundPeerStream, StreamListener, TransportConfig
 from swarmpy.manager.raft.transport.wire import decode_batch, encode_batch
 from swarmpy.manager.raft.types import RESPONSES, LogMetadata, Message
+from swarmpy.util.clock import Clock
 
 _log: Final = structlog.get_logger()
 QueuedResponse = tuple[InboundPeerStream, bytes | None]  # None is a flow control wake-up for the stream's reader

@@ -12,11 +12,11 @@ import grpc.aio
 import structlog
 
 from swarmpy.api.v1 import raft_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.raft.log.snapshot_file import MAX_CHUNK_BYTES
 from swarmpy.manager.raft.transport.wire import from_proto, to_proto
 from swarmpy.manager.raft.types import Message, SnapshotMark
+from swarmpy.util.clock import Clock
 
 INSTALL_METHOD: Final = "/swarmpy.api.v1.Raft/InstallSnapshot"
 PIECE_BYTES: Final = 256 * 1024

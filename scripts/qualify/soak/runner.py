@@ -23,8 +23,8 @@ from scripts.trial.deployment import CommandError, TrialError
 from scripts.trial.events import expect_shop_image, host_of_shop_data
 from scripts.trial.load.records import LineReader
 from scripts.trial.production import Production
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.errors import SwarmError
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 _REPORTED_FAILURES: Final = (CommandError, SwarmError)
 _FAILURES: Final = (TrialError, SwarmError, TimeoutError)

@@ -77,7 +77,7 @@ Global___StoreTokenUsesResponse: _TypeAlias = StoreTokenUsesResponse  # noqa: Y0
 
 @_typing.final
 class Quota(_message.Message):
-    """These five mirror swarmpy/model/access.py."""
+    """These five mirror swarmpy/model/access/users.py."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -22,7 +22,7 @@ class AdoptionMessage(_message.Message):
 
     DATA_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
-    """in MessagePack; the structs are those of swarmpy.model.adoption"""
+    """in MessagePack; the structs are those of swarmpy.model.deploys.adoption"""
     def __init__(
         self,
         *,

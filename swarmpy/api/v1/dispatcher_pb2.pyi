@@ -688,7 +688,7 @@ Global___StatsPeriod: _TypeAlias = StatsPeriod  # noqa: Y015
 
 @_typing.final
 class StatsSample(_message.Message):
-    """MessagePack of swarmpy.model.stats_report.StatsReport, which decodes faster than thousands of nested messages."""
+    """MessagePack of swarmpy.model.reports.stats_report.StatsReport, which decodes faster than thousands of nested messages."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -730,7 +730,7 @@ Global___VersionSampling: _TypeAlias = VersionSampling  # noqa: Y015
 
 @_typing.final
 class VersionSample(_message.Message):
-    """MessagePack of swarmpy.model.version_counts.VersionReport."""
+    """MessagePack of swarmpy.model.reports.version_counts.VersionReport."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1270,7 +1270,7 @@ Global___LocalRestartPolicy: _TypeAlias = LocalRestartPolicy  # noqa: Y015
 
 @_typing.final
 class EndpointsBatch(_message.Message):
-    """A MessagePack swarmpy.model.endpoints.EndpointsUpdate, encoded once for all workers and decoded only by data planes."""
+    """A MessagePack swarmpy.model.networking.endpoints.EndpointsUpdate, encoded once for all workers and decoded only by data planes."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

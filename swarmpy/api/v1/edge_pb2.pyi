@@ -40,7 +40,7 @@ class ListRoutesResponse(_message.Message):
 
     LISTING_FIELD_NUMBER: _builtins.int
     listing: _builtins.bytes
-    """MessagePack of swarmpy.model.route_status.RouteListing"""
+    """MessagePack of swarmpy.model.networking.route_status.RouteListing"""
     def __init__(
         self,
         *,

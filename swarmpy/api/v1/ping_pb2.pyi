@@ -50,7 +50,7 @@ class PingNodesResponse(_message.Message):
 
     RESULTS_FIELD_NUMBER: _builtins.int
     results: _builtins.bytes
-    """a MessagePack array of swarmpy.model.ping.PingResult"""
+    """a MessagePack array of swarmpy.model.networking.ping.PingResult"""
     def __init__(
         self,
         *,
@@ -114,7 +114,7 @@ class MeasurePathsResponse(_message.Message):
 
     PATHS_FIELD_NUMBER: _builtins.int
     paths: _builtins.bytes
-    """a MessagePack array of swarmpy.model.ping.PathMeasurement, in the order of the targets"""
+    """a MessagePack array of swarmpy.model.networking.ping.PathMeasurement, in the order of the targets"""
     def __init__(
         self,
         *,

@@ -21,7 +21,7 @@ DESCRIPTOR: _descriptor.FileDescriptor
 
 @_typing.final
 class SsoRule(_message.Message):
-    """These three mirror swarmpy/model/sso.py."""
+    """These three mirror swarmpy/model/access/sso.py."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

@@ -115,7 +115,7 @@ class StatsResponse(_message.Message):
 
     ROWS_FIELD_NUMBER: _builtins.int
     rows: _builtins.bytes
-    """a MessagePack array of the struct from swarmpy.model.stats that the method names"""
+    """a MessagePack array of the struct from swarmpy.model.reports.stats that the method names"""
     def __init__(
         self,
         *,

@@ -3869,7 +3869,7 @@ Global___NodeDescription: _TypeAlias = NodeDescription  # noqa: Y015
 
 @_typing.final
 class ProgramFault(_message.Message):
-    """Described in swarmpy.model.host_programs."""
+    """Described in swarmpy.model.cluster.host_programs."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3903,7 +3903,7 @@ Global___ProgramFault: _TypeAlias = ProgramFault  # noqa: Y015
 
 @_typing.final
 class FirewallSettings(_message.Message):
-    """The firewall messages are described in swarmpy.model.firewall."""
+    """The firewall messages are described in swarmpy.model.cluster.firewall."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3956,7 +3956,7 @@ Global___FirewallReport: _TypeAlias = FirewallReport  # noqa: Y015
 
 @_typing.final
 class MeshSpec(_message.Message):
-    """The mesh messages are described in swarmpy.model.mesh."""
+    """The mesh messages are described in swarmpy.model.networking.mesh."""
 
     DESCRIPTOR: _descriptor.Descriptor
 

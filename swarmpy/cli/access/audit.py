@@ -7,12 +7,12 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarmpy import template
 from swarmpy.cli.flags.times import parse_time_flag
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import precondition
 from swarmpy.model.access.audit import AuditRecord, AuditTarget
+from swarmpy.util import template
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -12,7 +12,7 @@ import click
 from swarmpy.cli.access.grants import parse_ttl_s, ttl_option, warn_if_rotating
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, precondition
-from swarmpy.files import write_atomic
+from swarmpy.util.files import write_atomic
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -70,7 +70,7 @@ async def _docker_host(client: Client, access: AccessSpec) -> str:
 
     Raise FAILED_PRECONDITION if that port is turned off.
     """
-    from swarmpy.addresses import Address, parse_address
+    from swarmpy.util.addresses import Address, parse_address
 
     if not access.port:
         raise precondition("the user port is off: open it with `swarmpy swarm update --user-port PORT`")

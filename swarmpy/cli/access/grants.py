@@ -19,7 +19,7 @@ from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.deploys.quota import UNLIMITED, format_quota, parse_quota
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate.access import normalize_grants
-from swarmpy.units import human_duration, parse_lifetime_s
+from swarmpy.util.units import human_duration, parse_lifetime_s
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

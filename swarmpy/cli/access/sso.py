@@ -30,7 +30,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.model.access.sso import Issuer, IssuerKind, IssuerSpec, SsoRule
-from swarmpy.parsing.encodings import decode_text
+from swarmpy.util.encodings import decode_text
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

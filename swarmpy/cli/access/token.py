@@ -30,8 +30,8 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.errors import not_found, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.access.users import Role, Token, User, is_granted
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
-from swarmpy import template
 from swarmpy.cli.access.bundle import bundle
 from swarmpy.cli.access.grants import (
     ROLES,
@@ -33,6 +32,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
 from swarmpy.model.access.users import NO_QUOTA, Grant, User
+from swarmpy.util import template
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.backup.target import target
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.confirmation import confirm, yes_option
@@ -22,6 +21,7 @@ from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.reports.operation import Operation
 from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupPoint, BackupStatus, BackupWork
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

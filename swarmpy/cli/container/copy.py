@@ -115,7 +115,7 @@ class LocalCopySource:
         Raises:
             SwarmError: NOT_FOUND if the path cannot be accessed.
         """
-        from swarmpy.archive.tar import refers_to_directory_contents
+        from swarmpy.util.archive.tar import refers_to_directory_contents
 
         path = Path(os.path.abspath(text))  # noqa: PTH100 (like Docker, drop `..` without resolving links)
         try:
@@ -145,7 +145,7 @@ async def _copy_from_container(
         async for chunk in chunks:
             write_bytes(session.out, chunk)
         return
-    from swarmpy.archive.tar import archive_name
+    from swarmpy.util.archive.tar import archive_name
 
     found = await containers.stat(ref, path, follow=follow)
     # Take the file name from the path that the user typed, not from the node's response. A compromised node must not
@@ -214,7 +214,7 @@ async def _resolve_container_destination(
 
 
 def _pack(local_path: Path, name: str, out: IO[bytes]) -> None:
-    from swarmpy.archive import tar
+    from swarmpy.util.archive import tar
 
     tar.pack(local_path, name, out)
 
@@ -265,7 +265,7 @@ async def _unpack(chunks: AsyncIterator[bytes], local_path: Path, *, rename: str
     """Extract a streamed tar archive in a worker thread."""
     import asyncio
 
-    from swarmpy.archive import tar
+    from swarmpy.util.archive import tar
 
     read_fd, write_fd = os.pipe()
 

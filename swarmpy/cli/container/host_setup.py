@@ -8,11 +8,11 @@ from pathlib import Path
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.files import is_missing
 from swarmpy.model.spec.container import ContainerConfig
 from swarmpy.model.states import MountType
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.parsing.mounts import parse_volume
+from swarmpy.util.files import is_missing
 
 
 def create_bind_directories(volumes: Iterable[str]) -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.spec.container import ContainerConfig
+from swarmpy.util import units
 
 COMMON_FLAGS: Final = (
     Flag("blkio-weight", "NUMBER", "Relative block I/O weight, from 10 to 1000"),

@@ -14,7 +14,7 @@ from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.logs.log_attributes import SELECTOR_OPTIONS, select_attributes
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.output.formats import is_default_table, list_options, show_list
@@ -22,10 +21,11 @@ from swarmpy.docker_json.filters import (
     selects_stopped,
 )
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
-from swarmpy.ids import short_id
 from swarmpy.model.spec.container import Container
 from swarmpy.model.states import MountType
 from swarmpy.parsing.images import without_digest
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

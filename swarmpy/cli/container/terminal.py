@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.output.raw import write_bytes
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
 from swarmpy.parsing.detach_keys import DetachKeyDetector
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client.sessions import ContainerSession, Ended

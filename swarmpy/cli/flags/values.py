@@ -8,10 +8,10 @@ from typing import Any, TypeVar
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.errors import Code, SwarmError
 from swarmpy.parsing.choices import parse_choice
+from swarmpy.util import units
 
 T = TypeVar("T")
 E = TypeVar("E", bound=enum.IntEnum)

@@ -13,8 +13,8 @@ from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.image.credentials import auth_for, proxy_env
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
-from swarmpy.ids import short_id
 from swarmpy.parsing.pairs import parse_env
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -71,9 +71,9 @@ def build(session: Session, /, path: str, **values: Any) -> None:
 
     With `-`, read a Dockerfile or a tar archive of the build context from standard input.
     """
-    from swarmpy.build import builder
-    from swarmpy.build.buildah import Buildah
     from swarmpy.cli.image.build_context import build_context
+    from swarmpy.image_build import builder
+    from swarmpy.image_build.buildah import Buildah
     from swarmpy.registry.reference import parse_reference
 
     flags = FlagValues(values, BUILD_FLAGS)

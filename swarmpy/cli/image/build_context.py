@@ -11,10 +11,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Final, TextIO
 
-from swarmpy.archive import tar
-from swarmpy.archive.compression import CHUNK_BYTES, decompress_stream
 from swarmpy.errors import invalid
-from swarmpy.files import is_missing
+from swarmpy.util.archive import tar
+from swarmpy.util.archive.compression import CHUNK_BYTES, decompress_stream
+from swarmpy.util.files import is_missing
 
 STDIN_ARGUMENT: Final = "-"
 

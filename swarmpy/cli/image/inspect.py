@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.batch import collect_each
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.flags.unsupported import unsupported_flags
@@ -18,7 +17,8 @@ from swarmpy.cli.output.formats import list_options, show_list, show_objects
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.image import image_document
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.ids import short_id
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     pass

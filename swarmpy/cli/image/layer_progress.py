@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Final, TextIO
 
-from swarmpy import units
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.layer_stages import PULL_LABELS, LayerProgressTracker
-from swarmpy.ids import short_id
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client.containers import PullStep

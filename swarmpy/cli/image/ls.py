@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.flags.node import node_option, on_node
 from swarmpy.cli.flags.unsupported import unsupported_flags
 from swarmpy.cli.flags.values import usage_error
@@ -17,11 +16,12 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.image import added_between
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
-from swarmpy.ids import short_id
 from swarmpy.model.spec.image import NAMELESS, LocalImage
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.registry.reference import matches_pattern
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 FILTERS: Final = ("before", "dangling", "label", "reference", "since")
 COLUMNS: Final = {"REPOSITORY": "Repository", "TAG": "Tag"}

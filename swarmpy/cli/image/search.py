@@ -12,7 +12,7 @@ from swarmpy.cli.output.formats import is_default_table, show_list
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
 from swarmpy.parsing.choices import parse_bool
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client.images import FoundImage

@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any, Final
 
-from swarmpy import units
 from swarmpy.cli.batch import collect_each
 from swarmpy.cli.output.formats import show_list
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
-from swarmpy.ids import short_id
 from swarmpy.model.spec.swarm_image import DOMAIN, SwarmImageStatus
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

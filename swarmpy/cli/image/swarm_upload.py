@@ -7,9 +7,15 @@ from collections.abc import Collection
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.build.base_images import find_local_image
 from swarmpy.cli.console import SessionConsole
 from swarmpy.cli.image.layer_progress import LayerProgressPrinter
+from swarmpy.compose.convert import check_stack_name
+from swarmpy.deploy.packing.archives import pack_archive_stream, read_archive
+from swarmpy.deploy.packing.builders import pack_images
+from swarmpy.deploy.packing.images import PackedImage
+from swarmpy.deploy.packing.layers import Packing
+from swarmpy.deploy.packing.platforms import node_platforms
+from swarmpy.deploy.packing.shipment import start_shipment
 from swarmpy.deploy.uploads import (
     BUILDERS,
     builder_names,
@@ -21,16 +27,10 @@ from swarmpy.deploy.uploads import (
 )
 from swarmpy.docker_json.layer_stages import PUSH_LABELS
 from swarmpy.errors import SwarmError, not_found
+from swarmpy.image_build.base_images import find_local_image
 from swarmpy.model.spec.image import PullStep
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, image_name
 from swarmpy.registry.reference import parse_reference
-from swarmpy.shipping.archives import pack_archive_stream, read_archive
-from swarmpy.shipping.builders import pack_images
-from swarmpy.shipping.images import PackedImage
-from swarmpy.shipping.layers import Packing
-from swarmpy.shipping.platforms import node_platforms
-from swarmpy.shipping.shipment import start_shipment
-from swarmpy.stack.convert import check_stack_name
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session

@@ -37,7 +37,7 @@ from swarmpy.model.states import NetworkDriver
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.networks import parse_links
 from swarmpy.parsing.pairs import parse_labels
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_PORT
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.states import NodeRole
+from swarmpy.util.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, TASK_PORTS, VXLAN_PORT
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -105,7 +105,7 @@ async def confirm_firewalls(session: Session, client: Client, node_ids: Collecti
     Raises:
         SwarmError: FAILED_PRECONDITION with the problem of each node on which ufw is not active.
     """
-    from swarmpy.clock import SystemClock
+    from swarmpy.util.clock import SystemClock
 
     cluster = (await client.cluster.get()).cluster
     if not cluster.spec.firewall:

@@ -32,8 +32,8 @@ from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
-from swarmpy.suppress import suppress_code
-from swarmpy.template.optional_fields import sorted_by_key
+from swarmpy.util.suppress import suppress_code
+from swarmpy.util.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ConsensusMember, NodeFilter

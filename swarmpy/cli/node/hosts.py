@@ -146,8 +146,8 @@ def parse_logins(texts: Sequence[str]) -> list[SshHost]:
 
 
 def open_installer(session: Session, archives: Sequence[Path]) -> Installer:
-    from swarmpy.clock import SystemClock
     from swarmpy.provision.installer import Installer
+    from swarmpy.util.clock import SystemClock
 
     def report(login: SshHost, step: str) -> None:
         session.warn(f"{login}: {step}")

@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from swarmpy import units
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.cluster.host_programs import describe_faults
 from swarmpy.model.cluster.node import AbsenceCause, ManagerStatus, Node, NodeMesh
 from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.states import enum_name
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import ConsensusMember

@@ -9,9 +9,9 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from swarmpy import template
 from swarmpy.cli.output import table
 from swarmpy.cli.session import Session
+from swarmpy.util import template
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 

@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 import msgspec
 
-from swarmpy import units
 from swarmpy.cli.output.formats import Row
-from swarmpy.ids import short_id
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.model.reports.stats import NodeStats, ServiceStats, TaskStats, Usage

@@ -8,13 +8,13 @@ from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.output.table import shorten
-from swarmpy.ids import short_id
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, PublishMode, host_mode_ports
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.model.workload.rollout_progress import awaited_action, rollout_stage
 from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client.service_results import ServiceStatus

@@ -26,7 +26,6 @@ from swarmpy.deploy.rollout.port_errors import port_errors_by_node
 from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
-from swarmpy.ids import short_id
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.task_waits import TaskWait, find_waits
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
@@ -37,6 +36,7 @@ from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from swarmpy.ids import short_id
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.states import EndpointMode, TaskState, enum_name
@@ -14,6 +13,7 @@ from swarmpy.model.workload.hostnames import first_hostname, task_hostname
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired, is_withheld
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.ids import short_id
 
 
 class DnsTargetContainer(NamedTuple):

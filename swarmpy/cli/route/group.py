@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.batch import collect_each
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output import table
@@ -17,6 +16,7 @@ from swarmpy.model.cluster.clock_offsets import CLOCK_FIX
 from swarmpy.model.networking.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec
 from swarmpy.model.networking.route_status import RouteStatus
 from swarmpy.parsing.routes import format_options
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

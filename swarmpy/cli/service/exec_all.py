@@ -6,13 +6,13 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TextIO
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.output.raw import write_bytes
 from swarmpy.cli.session import Session
 from swarmpy.client.running_tasks import RunningTask
 from swarmpy.client.sessions import Ended, Output
 from swarmpy.client.task_access import TaskSession
 from swarmpy.errors import SwarmError
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 MAX_CONCURRENT_COMMANDS: Final = 32
 MAX_LINE_BYTES: Final = 64 * 1024

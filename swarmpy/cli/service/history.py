@@ -13,7 +13,7 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.service import SourceRevision
-from swarmpy.units import human_duration
+from swarmpy.util.units import human_duration
 
 _VERSION: Final = click.IntRange(min=1)
 

@@ -26,7 +26,7 @@ from swarmpy.parsing.networks import merge_networks, parse_network, resolve_netw
 from swarmpy.parsing.pairs import merge_env, normalize_host_entry, parse_env, parse_labels
 from swarmpy.parsing.ports import deduplicate_ports, parse_expose, parse_publish, parse_target
 from swarmpy.parsing.ulimits import merge_ulimits, parse_ulimit
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 _RESET: Final = "RESET"
 NO_NETWORK_NAMES: Final[Mapping[str, str]] = MappingProxyType({})

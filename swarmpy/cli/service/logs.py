@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.confirmation import confirm, force_option
 from swarmpy.cli.flags.times import log_since_option, log_until_option, parse_time_flag
 from swarmpy.cli.flags.values import usage_error
@@ -19,8 +18,9 @@ from swarmpy.cli.output.log_lines import LogOutput, log_document
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.logs.search import MAX_CONTEXT_LINES
+from swarmpy.util import units
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogBatch, LogLine

@@ -18,10 +18,10 @@ from swarmpy.cli.output.summaries import (
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.errors import invalid
-from swarmpy.ids import short_id
 from swarmpy.model.spec.labels import parse_label_filters
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.parsing.choices import parse_choice
+from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:
     from swarmpy.client import ListedService, ServiceFilter
@@ -77,7 +77,7 @@ def _row(listed: ListedService, *, no_trunc: bool, all_fields: bool) -> dict[str
 
 def _extra_fields(service: Service) -> dict[str, Any]:
     from swarmpy.docker_json.timestamps import format_timestamp
-    from swarmpy.template.optional_fields import sorted_by_key
+    from swarmpy.util.template.optional_fields import sorted_by_key
 
     return {
         "Labels": sorted_by_key(service.spec.labels),

@@ -12,7 +12,7 @@ from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.service.wait import print_if_unchanged, submit_change, wait_options
 from swarmpy.cli.session import Session
 from swarmpy.model.states import ModeKind
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ServiceWriteResult

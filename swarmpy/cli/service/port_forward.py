@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import click
 
-from swarmpy.aio.cancellation import accept_connection
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.parsing.ports import parse_port_number
 from swarmpy.reasons import Reason
+from swarmpy.util.aio.cancellation import accept_connection
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

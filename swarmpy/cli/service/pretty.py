@@ -6,7 +6,6 @@ import shlex
 from collections.abc import Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from swarmpy import units
 from swarmpy.cli.output.summaries import format_replicas
 from swarmpy.docker_json.fragments import isolation_document
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
@@ -33,7 +32,8 @@ from swarmpy.parsing import autoscaling, backup
 from swarmpy.parsing.ports import protocol_name
 from swarmpy.parsing.rollout import format_settings
 from swarmpy.parsing.routes import format_route
-from swarmpy.template import format_value
+from swarmpy.util import units
+from swarmpy.util.template import format_value
 
 if TYPE_CHECKING:
     from swarmpy.client import ListedService

@@ -13,7 +13,7 @@ from swarmpy.cli.output.log_lines import LogOutput
 from swarmpy.cli.session import Session
 from swarmpy.errors import SwarmError
 from swarmpy.parsing.pairs import parse_env
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, LogBatch

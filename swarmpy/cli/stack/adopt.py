@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from swarmpy.cli.confirmation import confirm
-from swarmpy.deploy.adoption.runner import AdoptionRunner
-from swarmpy.deploy.adoption.start import FirstStep
+from swarmpy.deploy.adopt_compose.runner import AdoptionRunner
+from swarmpy.deploy.adopt_compose.start import FirstStep
 from swarmpy.deploy.entry import run_deploy
 
 if TYPE_CHECKING:

@@ -31,9 +31,9 @@ from swarmpy.model.states import enum_name
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ListedService
+    from swarmpy.compose.files.tree import YamlNode
     from swarmpy.deploy.plan import StackPlan
     from swarmpy.deploy.request import DeployOptions, MigrationOptions
-    from swarmpy.stack.files.tree import YamlNode
 
 _compose_file_option: Final = click.option(
     "-c",
@@ -132,9 +132,9 @@ def deploy(session: Session, /, quiet: bool, adopt: bool, **flags: Any) -> int:
     """
     from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.compose.files.load import working_directory
     from swarmpy.deploy import DeployOptions, deploy_stack
     from swarmpy.deploy.request import MigrationOptions, read_request
-    from swarmpy.stack.files.load import working_directory
 
     adoption = MigrationOptions(
         project=flags.pop("from_project"),
@@ -232,10 +232,10 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     """
     from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.compose.files.load import working_directory
     from swarmpy.deploy.behavior import report_behaviors
     from swarmpy.deploy.plan import plan_stack
     from swarmpy.deploy.request import DeployOptions, read_request
-    from swarmpy.stack.files.load import working_directory
 
     progress = session.with_streams(session.err, session.err) if as_json else session
     # The status board is never started, so that a plan prints no periodic status lines.
@@ -277,13 +277,13 @@ def config(
     import asyncio
 
     from swarmpy.cli.output.board import StatusBoard
+    from swarmpy.compose.config import PROJECT_NAME_PLACEHOLDER, resolved_config, with_project_variable
+    from swarmpy.compose.diagnostics import StackDiagnostics
+    from swarmpy.compose.files.load import working_directory
+    from swarmpy.compose.files.tree import dump_yaml
+    from swarmpy.compose.schema import check_schema
+    from swarmpy.compose.traefik import route_suggestions
     from swarmpy.deploy.project import convert_project, load_project
-    from swarmpy.stack.config import PROJECT_NAME_PLACEHOLDER, resolved_config, with_project_variable
-    from swarmpy.stack.diagnostics import StackDiagnostics
-    from swarmpy.stack.files.load import working_directory
-    from swarmpy.stack.files.tree import dump_yaml
-    from swarmpy.stack.schema import check_schema
-    from swarmpy.stack.traefik import route_suggestions
 
     board, environ = StatusBoard(session, quiet=False, live=False), session.environ
     with _usage_errors():

@@ -121,8 +121,8 @@ async def _find(
 async def _remove(session: Session, client: Client, volume: StackVolume) -> bool:
     """Delete a volume, waiting for its containers to be removed. Return whether it is gone."""
     from swarmpy.cli.volume.remove import RELEASE_TIMEOUT_S, RETRY_DELAY_S
-    from swarmpy.clock import SystemClock
-    from swarmpy.retry import retry
+    from swarmpy.util.clock import SystemClock
+    from swarmpy.util.retry import retry
 
     session.echo(f"Removing volume {volume}")
     try:

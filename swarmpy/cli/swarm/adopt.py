@@ -13,8 +13,8 @@ from swarmpy.cli.session import Session
 from swarmpy.model.states import Defaults
 
 if TYPE_CHECKING:
-    from swarmpy.adoption.plan import ExistingObjects, SwarmMigrationPlan
     from swarmpy.client import Client
+    from swarmpy.deploy.adopt_swarm.plan import ExistingObjects, SwarmMigrationPlan
 
 DEFAULT_DOCKER_HOST: Final = "unix:///var/run/docker.sock"
 EPILOG: Final = """\b
@@ -43,8 +43,8 @@ _COPY_VOLUME_COMMAND: Final = (
 @click.pass_obj
 def adopt(session: Session, host: str, dry_run: bool, as_json: bool, with_volumes: bool) -> None:
     """Import the networks, configs and services of a Docker Swarm into this swarm."""
-    from swarmpy.adoption.docker_engine import read_swarm
-    from swarmpy.adoption.plan import plan_adoption
+    from swarmpy.deploy.adopt_swarm.docker_engine import read_swarm
+    from swarmpy.deploy.adopt_swarm.plan import plan_adoption
 
     progress = session.with_streams(session.err, session.err) if as_json else session
 
@@ -69,7 +69,7 @@ def adopt(session: Session, host: str, dry_run: bool, as_json: bool, with_volume
 
 
 async def _fetch_existing(client: Client) -> ExistingObjects:
-    from swarmpy.adoption.plan import ExistingObjects
+    from swarmpy.deploy.adopt_swarm.plan import ExistingObjects
 
     return ExistingObjects(
         networks={network.name for network in await client.networks.list()},

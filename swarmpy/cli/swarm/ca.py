@@ -104,7 +104,7 @@ def _read_pem(flags: FlagValues, name: str) -> str:
 
 async def _wait_for_rotation(session: Session, client: Client, *, quiet: bool) -> None:
     from swarmpy.client.root_progress import follow_root
-    from swarmpy.clock import SystemClock
+    from swarmpy.util.clock import SystemClock
 
     clock = session.clock or SystemClock()
     lines = _RotationProgressPrinter(session, clock.monotonic)

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from swarmpy.addresses import parse_address
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.node.firewall import confirm_firewalls, print_rules_for_first
 from swarmpy.cli.node.hosts import parse_logins
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.addresses import parse_address
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

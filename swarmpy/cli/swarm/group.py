@@ -42,7 +42,7 @@ from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
-from swarmpy.units import parse_lifetime_s
+from swarmpy.util.units import parse_lifetime_s
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, Initialised

@@ -6,12 +6,12 @@ from typing import TYPE_CHECKING, Final
 
 from msgspec.structs import replace
 
-from swarmpy import units
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.parsing.pairs import parse_labels
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     pass

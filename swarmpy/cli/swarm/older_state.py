@@ -17,7 +17,7 @@ POLL_INTERVAL_S: Final = 0.5
 
 def accept(session: Session, *, yes: bool) -> int:
     """Show what differs, accept the managers' state, and wait for the nodes, which the next commands need."""
-    from swarmpy.clock import SystemClock
+    from swarmpy.util.clock import SystemClock
 
     for issue in session.run(lambda client: client.cluster.issues()):
         if issue.condition == Condition.STATE_OUTDATED:

@@ -67,8 +67,8 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
 
 def _restore_state(session: Session, destination: RestoreDestination, url: str, flags: FlagValues, at: float) -> bool:
     """Restore the state, and return whether its backup target could be reopened."""
+    from swarmpy.backup.snapshot.reader import SnapshotFile
     from swarmpy.model.cluster.cluster import ClusterSpec
-    from swarmpy.snapshot.reader import SnapshotFile
 
     credentials = read_credentials(url, flags, session.environ)
     check_credentials(url, credentials)

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.cli.session import Session
-from swarmpy.clock import SystemClock
 from swarmpy.model.spec.swarm_image import SwarmImageStatus
+from swarmpy.util.clock import SystemClock
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

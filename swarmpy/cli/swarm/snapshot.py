@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.flags.flag import add_flags
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.lazy import CommandGroup
@@ -18,10 +17,11 @@ from swarmpy.cli.output.formats import json_option, show_objects
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.restore_destination import DESTINATION_FLAGS, open_destination
 from swarmpy.docker_json.timestamps import format_timestamp
+from swarmpy.util import units
 
 if TYPE_CHECKING:
+    from swarmpy.backup.snapshot.reader import VerifiedSnapshot
     from swarmpy.client import Client
-    from swarmpy.snapshot.reader import VerifiedSnapshot
 
 CHUNK_BYTES: Final = 1024 * 1024
 SENSITIVE_FILE_WARNING: Final = "The file contains the swarm's keys and join tokens: store it securely."
@@ -42,7 +42,7 @@ def save(session: Session, file: Path) -> None:
 
 
 def save_snapshot(session: Session, file: Path) -> None:
-    from swarmpy.snapshot.writer import SnapshotFileWriter
+    from swarmpy.backup.snapshot.writer import SnapshotFileWriter
 
     with SnapshotFileWriter(file) as writer:
 
@@ -93,7 +93,7 @@ def restore(session: Session, /, file: Path, archives: Sequence[Path], **values:
 
 
 def _verify(path: Path) -> VerifiedSnapshot:
-    from swarmpy.snapshot.reader import SnapshotFile
+    from swarmpy.backup.snapshot.reader import SnapshotFile
 
     with SnapshotFile(path) as file:
         return file.verify()

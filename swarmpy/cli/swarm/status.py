@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING, Any, Final
 import click
 import msgspec
 
-from swarmpy import units
 from swarmpy.cli.output.formats import show_list, show_objects
 from swarmpy.cli.session import Session
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, Consensus, ConsensusMember

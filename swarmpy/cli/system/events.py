@@ -12,7 +12,7 @@ from swarmpy.cli.output.filters import filter_option, parse_filters
 from swarmpy.cli.session import DOCKER_PROGRAM_NAME, Session
 from swarmpy.docker_json.events import FILTERS, matches_filters
 from swarmpy.docker_json.timestamps import format_timestamp
-from swarmpy.template.values import as_json
+from swarmpy.util.template.values import as_json
 
 if TYPE_CHECKING:
     from swarmpy.docker_json.fragments import Document
@@ -77,7 +77,7 @@ def _event_formatter(format_: str) -> Callable[[Document, float], str]:
     if format_ == "json":
         return lambda document, _: as_json(document)
     if format_:
-        from swarmpy import template
+        from swarmpy.util import template
 
         parsed = template.parse(format_)
         return lambda document, _: parsed.render(document)

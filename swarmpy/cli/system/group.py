@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.batch import print_reclaimed_space
 from swarmpy.cli.confirmation import confirm, force_option
 from swarmpy.cli.container.lifecycle import remove_stopped
@@ -29,7 +28,8 @@ from swarmpy.cli.system.shutdown import shutdown
 from swarmpy.cli.volume.group import ls as list_volumes
 from swarmpy.cli.volume.group import remove_unused as remove_unused_volumes
 from swarmpy.errors import Code, invalid
-from swarmpy.suppress import suppress_code
+from swarmpy.util import units
+from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

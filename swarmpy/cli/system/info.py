@@ -9,14 +9,15 @@ from typing import TYPE_CHECKING, Any
 
 import click
 
-from swarmpy import __version__, units
+from swarmpy import __version__
 from swarmpy.cli.image.credentials import login_name
 from swarmpy.cli.output.formats import show_objects
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole, enum_name
-from swarmpy.suppress import suppress_code
-from swarmpy.template.values import as_json
+from swarmpy.util import units
+from swarmpy.util.suppress import suppress_code
+from swarmpy.util.template.values import as_json
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ClusterInfo, NodeInfo

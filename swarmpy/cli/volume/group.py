@@ -7,7 +7,6 @@ from typing import Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.batch import apply_to_each, collect_each, print_reclaimed_space
 from swarmpy.cli.confirmation import confirm, force_option
 from swarmpy.cli.flags.flag import Flag, add_flags
@@ -29,6 +28,7 @@ from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.mounts import parse_driver_options
 from swarmpy.parsing.pairs import parse_labels
+from swarmpy.util import units
 
 COLUMNS: Final = {"DRIVER": "Driver", "VOLUME NAME": "Name"}
 CREATE_FLAGS: Final = (

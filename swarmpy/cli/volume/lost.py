@@ -12,13 +12,13 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.confirmation import confirm
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.transfers import announce, follow
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup import LostData
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
-from swarmpy import units
 from swarmpy.cli.confirmation import confirm, format_effects, ignored_yes_option, yes_option
 from swarmpy.cli.flags.values import usage_error
 from swarmpy.cli.output.archive import STDIN_ARGUMENT, open_archive, write_archive
@@ -23,6 +22,7 @@ from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
 from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferPlan, VolumeTransfer
+from swarmpy.util import units
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -118,8 +118,8 @@ def import_(session: Session, name: str, file: str, detach: bool, node: str, yes
 
 
 def _pack_directory(directory: Path) -> AsyncIterator[bytes]:
-    from swarmpy.archive import tar
     from swarmpy.cli.container.copy import stream_from_thread
+    from swarmpy.util.archive import tar
 
     return stream_from_thread(lambda out: tar.pack(directory.resolve(), ".", out))
 

@@ -7,7 +7,7 @@ from swarmpy.dashboard.actions.base import Form, choice_of, text_of, words_of
 from swarmpy.dashboard.formatting import local_time
 from swarmpy.errors import invalid
 from swarmpy.model.alerts.receivers import MuteKind, ReceiverKind
-from swarmpy.units import parse_lifetime_s
+from swarmpy.util.units import parse_lifetime_s
 
 
 async def add_receiver(client: Client, _: str, form: Form) -> list[str]:

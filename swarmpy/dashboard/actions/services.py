@@ -12,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.cli.session import Session
 from swarmpy.client import Client, Code, Runtime, ServiceFilter, ServiceSpec, SwarmError
+from swarmpy.compose.diff.diff import diff_specs, replaces_tasks
 from swarmpy.dashboard.actions.base import Form, Panel
 from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_command
 from swarmpy.dashboard.status import update_badge
@@ -20,8 +21,7 @@ from swarmpy.errors import invalid
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.service import Service
-from swarmpy.spec_diff.diff import diff_specs, replaces_tasks
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 MAX_NUMBER: Final = 2**31 - 1
 MAX_REVISION: Final = 2**63 - 1

@@ -20,7 +20,7 @@ from swarmpy.dashboard.status import Badge, service_badge
 from swarmpy.model.access.users import Role, is_granted
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.workload.service import Service
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 PAGE_SIZE: Final = 50
 

@@ -22,7 +22,7 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.workload.failures import failure_times
 from swarmpy.model.workload.hook import hook_job_name
 from swarmpy.model.workload.service import Service
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 LOGS_BEFORE_S: Final = 300
 LOGS_AFTER_S: Final = 60

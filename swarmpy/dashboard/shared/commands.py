@@ -9,12 +9,12 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from swarmpy.addresses import Address, parse_address
 from swarmpy.cli.service.wait import wait_for_convergence
 from swarmpy.cli.session import Session
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.workload.dashboard import SERVICE_LABEL, SERVICE_NAME, is_dashboard
+from swarmpy.util.addresses import Address, parse_address
 
 if TYPE_CHECKING:
     from yarl import URL
@@ -95,13 +95,13 @@ def serve(session: Session, url: str, root_digest: str, user_port: int, managers
     import signal
     import socket
 
-    from swarmpy.aio.cancellation import race
     from swarmpy.client import Client
-    from swarmpy.clock import SystemClock
     from swarmpy.daemon.installation import find_installation
     from swarmpy.dashboard.shared.server import serve_shared
     from swarmpy.dashboard.shared.upgrades import until_reinstalled
     from swarmpy.security.user_tokens import parse_user_token
+    from swarmpy.util.aio.cancellation import race
+    from swarmpy.util.clock import SystemClock
 
     host, port, node = (session.environ.get(name, "") for name in ("HOST", "PORT", "SWARMPY_NODE_ADDR"))
     if not (host and port.isdigit() and node):

@@ -16,16 +16,16 @@ from aiohttp import hdrs, web
 from aiohttp.typedefs import Handler
 from yarl import URL
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.cli.access.browser_login import authorization_code
 from swarmpy.client import Client, Code, SwarmError
-from swarmpy.clock import Clock
 from swarmpy.dashboard.actions import build_actions
 from swarmpy.dashboard.handlers import BrowserSession, PageHandlers, html_response, new_application, read_form, running
 from swarmpy.dashboard.rendering import Renderer
 from swarmpy.dashboard.shared.sessions import SessionStore
-from swarmpy.rate_limit import RateLimiter
 from swarmpy.security.pkce import state_of
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock
+from swarmpy.util.rate_limit import RateLimiter
 
 # With this prefix, browsers accept a cookie only from this host, not from a service on a sibling domain.
 SESSION_COOKIE: Final = "__Host-swarmpy_session"

@@ -10,12 +10,12 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import race
 from swarmpy.client import Client, Code, SwarmError
-from swarmpy.clock import Clock
 from swarmpy.dashboard.handlers import BrowserSession
 from swarmpy.dashboard.state import ClusterState
-from swarmpy.digest import hex_digest
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.util.digest import hex_digest
 
 log = structlog.get_logger()
 

@@ -11,8 +11,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.daemon.installation import Installation, find_installation
+from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
 

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.client import TaskFilter
 from swarmpy.client.progress import Progress
 from swarmpy.deploy.rollout.watcher import RolloutWatcher
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

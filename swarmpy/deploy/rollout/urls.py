@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.client import ServiceFilter, TaskFilter
-from swarmpy.clock import SystemClock
 from swarmpy.deploy.route_checks import known_problems
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import client_addresses
 from swarmpy.model.networking.endpoints import PublishMode, Transport
 from swarmpy.model.reports.urls import port_url, route_url
 from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.util.clock import SystemClock
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -6,7 +6,6 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final, NoReturn
 
-from swarmpy.aio.cancellation import race
 from swarmpy.deploy.rollout.failure import describe_serving, find_culprit, next_step, quote_task, recall_cause
 from swarmpy.deploy.rollout.notices import NoticeTracker
 from swarmpy.deploy.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
@@ -14,6 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.rollout_progress import is_update_open
+from swarmpy.util.aio.cancellation import race
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -12,19 +12,19 @@ from typing import Final
 import msgspec
 from aiohttp import web
 
-from swarmpy.build import builder
-from swarmpy.build.buildah import Buildah
-from swarmpy.build.context import receive_context
 from swarmpy.docker_json.build_request import BuildOptions, parse_build_query
 from swarmpy.engine_api.call import JSON, ApiCall, json_response
 from swarmpy.engine_api.handlers import buildkit
 from swarmpy.engine_api.progress import Document, ProgressQueue, stream_progress
 from swarmpy.engine_api.registry_auth import parse_config_header
 from swarmpy.errors import invalid
-from swarmpy.ids import short_id
+from swarmpy.image_build import builder
+from swarmpy.image_build.buildah import Buildah
+from swarmpy.image_build.context import receive_context
 from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.registry.docker_config import same_server
 from swarmpy.registry.reference import parse_reference
+from swarmpy.util.ids import short_id
 
 AUTHS_HEADER: Final = "X-Registry-Config"
 _BUILDKIT: Final = "2"

@@ -13,9 +13,6 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy.buildkit import tunnel
-from swarmpy.buildkit.api.control_pb2 import StatusResponse
-from swarmpy.buildkit.control import SESSION_HEADER
 from swarmpy.docker_json.build_request import SESSION_REMOTE, parse_build_query
 from swarmpy.docker_json.solve_request import BuildInputs
 from swarmpy.engine_api.call import JSON, ApiCall, empty_response
@@ -23,7 +20,10 @@ from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.hijack import HijackedConnection
 from swarmpy.engine_api.progress import Document, ProgressQueue, stream_progress
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import new_id
+from swarmpy.image_build.buildkit import tunnel
+from swarmpy.image_build.buildkit.api.control_pb2 import StatusResponse
+from swarmpy.image_build.buildkit.control import SESSION_HEADER
+from swarmpy.util.ids import new_id
 
 _PROTOCOL: Final = "h2c"
 

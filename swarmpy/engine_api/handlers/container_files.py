@@ -9,13 +9,13 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy.archive.compression import decompress_stream
 from swarmpy.client.containers import FileStat
 from swarmpy.docker_json.timestamps import format_timestamp_or_zero
 from swarmpy.engine_api.call import TAR, ApiCall, empty_response
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.errors import SwarmError
 from swarmpy.reasons import Reason
+from swarmpy.util.archive.compression import decompress_stream
 
 STAT_HEADER: Final = "X-Docker-Container-Path-Stat"
 _GO_DIRECTORY: Final = 1 << 31

@@ -47,7 +47,7 @@ from swarmpy.model.storage.volume import LocalVolume
 from swarmpy.parsing.images import replace_tag, with_tag
 from swarmpy.reasons import COMMAND_REASONS
 from swarmpy.registry.platforms import Platform, parse_platform, rank_platform
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 _CHANGE_KINDS: Final = {"A": 1, "C": 0, "D": 2}
 _NO_ID_ALIAS_API_VERSION: Final = (1, 45)

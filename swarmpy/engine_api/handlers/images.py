@@ -32,13 +32,13 @@ from swarmpy.engine_api.errors import ApiError, replace_error
 from swarmpy.engine_api.progress import Document, ProgressQueue, stream_progress
 from swarmpy.engine_api.registry_auth import parse_auth_header
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import short_id
 from swarmpy.model.spec.image import NAMELESS, LocalImage
 from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.parsing.images import is_repository, replace_tag, with_tag, without_tag
 from swarmpy.registry.reference import matches_pattern
-from swarmpy.suppress import suppress_code
-from swarmpy.units import is_whole_number
+from swarmpy.util.ids import short_id
+from swarmpy.util.suppress import suppress_code
+from swarmpy.util.units import is_whole_number
 
 AUTH_HEADER: Final = "X-Registry-Auth"
 _NO_FILTER_PARAM_API_VERSION: Final = (1, 41)

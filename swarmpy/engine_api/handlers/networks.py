@@ -39,7 +39,7 @@ from swarmpy.model.networking.network import BRIDGE, NONE, PREDEFINED
 from swarmpy.model.spec.container import Container, ContainerNetwork
 from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.reasons import Reason
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 _log = structlog.get_logger()
 FILTERS: Final = ("dangling", "driver", "id", "label", "name", "scope", "type")

@@ -16,7 +16,7 @@ from swarmpy.engine_api.errors import replace_error
 from swarmpy.errors import Code, invalid
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import Availability, NodeRole, enum_name
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 FILTERS: Final = ("id", "label", "membership", "name", "node.label", "role")
 _ACCEPTED: Final = "accepted"

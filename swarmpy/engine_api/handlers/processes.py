@@ -8,11 +8,11 @@ from typing import Final
 
 from aiohttp import web
 
-from swarmpy.aio.processes import run_process
 from swarmpy.docker_json.process_table import TITLES, format_process_row
 from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import SocketAccessProfile
+from swarmpy.util.aio.processes import run_process
 
 _DEFAULT_PS_ARGS: Final = ("", "-ef")
 _PID: Final = "PID"

@@ -43,7 +43,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.service import RegistryAuth, Service
 from swarmpy.parsing.images import generate_service_name
-from swarmpy.template.optional_fields import with_zero_values
+from swarmpy.util.template.optional_fields import with_zero_values
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")
 _RESTRICTED_UPDATE_MESSAGE: Final = "only image, replicas and ForceUpdate of a service may be changed on this socket"

@@ -22,7 +22,7 @@ from swarmpy.linux.host_info import read_machine_info
 from swarmpy.model.cluster.node import RUNC
 from swarmpy.model.spec.container import Container
 from swarmpy.model.spec.image import LocalImage
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 
 _PING_HEADERS: Final = {
     "Content-Type": "text/plain; charset=utf-8",

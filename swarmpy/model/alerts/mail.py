@@ -8,8 +8,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import quote, unquote, urlsplit
 
-from swarmpy.addresses import Address, is_ip_address
 from swarmpy.errors import invalid
+from swarmpy.util.addresses import Address, is_ip_address
 
 MAX_RECIPIENTS: Final = 10
 MAX_ADDRESS_LENGTH: Final = 254

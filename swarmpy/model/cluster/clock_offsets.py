@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from swarmpy.units import human_duration
+from swarmpy.util.units import human_duration
 
 MAX_NODE_OFFSET_S: Final = 60.0
 MAX_CLIENT_OFFSET_S: Final = 300.0

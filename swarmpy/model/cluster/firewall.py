@@ -2,11 +2,11 @@
 
 from typing import Final, NamedTuple
 
-from swarmpy.addresses import BOOTSTRAP_OFFSET, TASK_PORTS, VXLAN_PORT
 from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import ServicePort, Transport
 from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.model.storage.engines import DATABASE_PORTS
+from swarmpy.util.addresses import BOOTSTRAP_OFFSET, TASK_PORTS, VXLAN_PORT
 
 
 def exposes_database(port: ServicePort) -> bool:

@@ -19,7 +19,6 @@ from typing import Final, TypeGuard
 
 import msgspec
 
-from swarmpy.addresses import is_ip_address, is_private_address
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.firewall import FirewallReport
 from swarmpy.model.cluster.host_programs import ProgramFault
@@ -29,6 +28,7 @@ from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources
 from swarmpy.model.states import Availability, NodeRole, NodeState
+from swarmpy.util.addresses import is_ip_address, is_private_address
 
 DEVICE_PREFIX: Final = "device:"
 """Prefix of the capability to give containers a device, or all devices in a directory. The path follows."""

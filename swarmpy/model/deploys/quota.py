@@ -23,7 +23,7 @@ from swarmpy.model.states import ConcurrencyPolicy, ModeKind
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.rollout_progress import is_update_open
 from swarmpy.model.workload.service import Service
-from swarmpy.units import human_bytes, is_whole_number, parse_memory_bytes, parse_nano_cpus
+from swarmpy.util.units import human_bytes, is_whole_number, parse_memory_bytes, parse_nano_cpus
 
 UNLIMITED: Final = "none"
 

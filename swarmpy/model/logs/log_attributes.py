@@ -7,9 +7,9 @@ from typing import Final
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.pattern import parse_pattern
-from swarmpy.template import TemplateStepBudget, parse
-from swarmpy.template.optional_fields import FreeFormMapping
-from swarmpy.template.values import FUNCTIONS, Function, Value
+from swarmpy.util.template import TemplateStepBudget, parse
+from swarmpy.util.template.optional_fields import FreeFormMapping
+from swarmpy.util.template.values import FUNCTIONS, Function, Value
 
 _TEXT_FIELDS: Final = (
     *("ID", "FullID", "Name", "ImageID", "ImageFullID", "ImageName", "DaemonName", "Hostname", "Command"),

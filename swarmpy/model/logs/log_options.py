@@ -10,7 +10,6 @@ import re
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
-from swarmpy import units
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.log_attributes import check_tag
 from swarmpy.model.logs.receivers import (
@@ -24,6 +23,7 @@ from swarmpy.model.logs.receivers import (
 )
 from swarmpy.model.spec.pattern import parse_pattern
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util import units
 
 REMOTE_DRIVERS: Final = ("syslog", "gelf", "fluentd", "loki")
 """Drivers that send logs to a remote receiver."""

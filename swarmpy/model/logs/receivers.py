@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from swarmpy.addresses import parse_address
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.log_attributes import check_tag
+from swarmpy.util.addresses import parse_address
 
 TCP: Final = "tcp"
 TLS: Final = "tcp+tls"

@@ -20,7 +20,7 @@ from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 GAP_KIND: Final = "events"
 """The `kind` of the marker for missing events. Its action is `gap`."""

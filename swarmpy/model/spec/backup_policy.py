@@ -3,8 +3,8 @@
 import enum
 from typing import Final
 
-from swarmpy import units
 from swarmpy.model.base import Model
+from swarmpy.util import units
 
 _DAY_S: Final = 86400
 

@@ -7,7 +7,7 @@ from typing import Final, Literal
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 UNCONFINED: Final = "unconfined"
 MAX_PROFILE_BYTES: Final = 256 * 1024

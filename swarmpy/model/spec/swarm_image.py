@@ -7,9 +7,9 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import invalid
 from swarmpy.model.base import Model
+from swarmpy.util.digest import hex_digest
 
 DOMAIN: Final = "swarmpy.internal"
 COPIES: Final = 2

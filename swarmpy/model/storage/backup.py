@@ -8,7 +8,7 @@ from typing import Final
 
 from swarmpy.errors import not_found
 from swarmpy.model.base import Model
-from swarmpy.units import human_bytes
+from swarmpy.util.units import human_bytes
 
 DIRECTORY_ADVICE: Final = 'follow "Move a directory into a volume" in docs/guide/backups.md'
 TRIAL_PARTS: Final = 13

@@ -6,9 +6,9 @@ import enum
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.ids import short_id
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.util.ids import short_id
 
 TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
 """The volume label with the id of the transfer that filled the volume.

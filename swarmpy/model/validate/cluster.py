@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from ipaddress import IPv4Network
 from typing import Final
 
-from swarmpy import units
-from swarmpy.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_data_path_port, is_ip_address
 from swarmpy.errors import Problem
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import NodeSpec
@@ -20,6 +18,8 @@ from swarmpy.model.validate.network import MAX_PREFIX_LENGTH, MIN_PREFIX_LENGTH,
 from swarmpy.model.validate.routes import check_edge
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_log_driver
+from swarmpy.util import units
+from swarmpy.util.addresses import BOOTSTRAP_OFFSET, CONTROL_PORT, USER_PORT, is_data_path_port, is_ip_address
 
 MIN_HEARTBEAT_S: Final = 0.1
 MAX_HEARTBEAT_S: Final = 600.0

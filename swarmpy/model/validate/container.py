@@ -24,7 +24,7 @@ from swarmpy.model.validate.checks import (
 )
 from swarmpy.model.validate.isolation import check_isolation
 from swarmpy.model.validate.privileges import check_privileges
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 _CONTAINERS_ONLY: Final = (
     ("hostname", "a custom host name is"),

@@ -7,8 +7,6 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from swarmpy import units
-from swarmpy.addresses import is_ip_address
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.networking.network import HOST_GATEWAY
 from swarmpy.model.spec.kernel import capability_name, is_namespaced
@@ -16,6 +14,8 @@ from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.volume import find_option_error
 from swarmpy.model.validate.checks import check_labels, check_no_nul
+from swarmpy.util import units
+from swarmpy.util.addresses import is_ip_address
 
 _HOSTNAME: Final = re.compile(r"[a-z0-9_](?:[a-z0-9_.-]{0,62}[a-z0-9_])?", re.ASCII | re.IGNORECASE)
 _WORD: Final = re.compile(r"[!-~]+", re.ASCII)

@@ -8,12 +8,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.addresses import VXLAN_PORT
 from swarmpy.errors import Problem, precondition
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshSpec
 from swarmpy.model.networking.subnets import parse_range, ranges_overlap
 from swarmpy.model.validate.network import check_subnet
+from swarmpy.util.addresses import VXLAN_PORT
 
 DEFAULT_RANGES: Final = ("10.253.0.0/20", "172.16.240.0/20", "198.19.0.0/20")
 """The default address ranges of the mesh, in order of preference.

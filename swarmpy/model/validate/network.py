@@ -33,7 +33,7 @@ from swarmpy.model.states import NetworkDriver
 from swarmpy.model.validate.checks import check_labels
 from swarmpy.model.validate.names import check_alias, check_network_name
 from swarmpy.model.validate.sizes import check_sizes
-from swarmpy.units import is_whole_number
+from swarmpy.util.units import is_whole_number
 
 MIN_PREFIX_LENGTH: Final = 8
 MAX_PREFIX_LENGTH: Final = 29

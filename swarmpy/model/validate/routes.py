@@ -10,7 +10,6 @@ from collections.abc import Iterator, Sequence
 from ipaddress import ip_network
 from typing import Final
 
-from swarmpy import units
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.cluster import constraints
 from swarmpy.model.networking.endpoints import Transport
@@ -18,6 +17,7 @@ from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, Tls
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate.names import check_config_or_secret_name
 from swarmpy.model.workload.route_claims import RouteClaims
+from swarmpy.util import units
 
 MAX_ROUTES: Final = 1000
 """The limit for the whole cluster: HAProxy's configuration has a fixed number of backends."""

@@ -22,7 +22,7 @@ from swarmpy.model.validate.routes import check_routes
 from swarmpy.model.validate.sizes import check_sizes
 from swarmpy.model.validate.task import check_task
 from swarmpy.model.workload.placeholders import HOSTNAME_STEPS, NAMES, UnknownPlaceholderError, expand
-from swarmpy.template import TemplateStepBudget, TooManyStepsError
+from swarmpy.util.template import TemplateStepBudget, TooManyStepsError
 
 MAX_REPLICAS: Final = 1_000_000
 

@@ -6,7 +6,6 @@ import re
 from collections.abc import Iterator
 from typing import Final
 
-from swarmpy import units
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.cluster import constraints
 from swarmpy.model.logs import log_options
@@ -20,6 +19,7 @@ from swarmpy.model.validate.checks import (
 )
 from swarmpy.model.validate.container import check_container
 from swarmpy.model.validate.network import check_networks, reject_standalone_options
+from swarmpy.util import units
 
 _KIND: Final = re.compile(r"[a-zA-Z0-9][a-zA-Z0-9_.-]*", re.ASCII)
 _PLATFORM: Final = re.compile(r"[a-z0-9]+(?:/[a-z0-9_]+)?")

@@ -6,8 +6,8 @@ cannot put in a service's name, so the names never collide.
 
 from typing import Final
 
-from swarmpy.ids import short_id
 from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.util.ids import short_id
 
 _LOADER_INFIX: Final = ".restore-"
 

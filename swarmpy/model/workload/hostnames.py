@@ -7,7 +7,7 @@ from swarmpy.model.cluster.node import Node
 from swarmpy.model.workload.placeholders import HOSTNAME_STEPS, expand, placeholder_values
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
-from swarmpy.template import TemplateStepBudget
+from swarmpy.util.template import TemplateStepBudget
 
 
 def task_hostname(service: Service, task: Task, node: Node) -> str:

@@ -14,10 +14,10 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import Platform
 from swarmpy.model.workload.hook import owner_name
 from swarmpy.model.workload.slot_id import SlotId
-from swarmpy.template import TemplateStepBudget, TooManyStepsError, parse
-from swarmpy.template.optional_fields import FreeFormMapping
-from swarmpy.template.scan import substitute
-from swarmpy.template.values import FUNCTIONS, format_value, join
+from swarmpy.util.template import TemplateStepBudget, TooManyStepsError, parse
+from swarmpy.util.template.optional_fields import FreeFormMapping
+from swarmpy.util.template.scan import substitute
+from swarmpy.util.template.values import FUNCTIONS, format_value, join
 
 NAMES: Final = (
     ".Service.ID",

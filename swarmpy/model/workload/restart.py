@@ -10,11 +10,11 @@ import zlib
 from dataclasses import dataclass
 from typing import Final
 
-from swarmpy.backoff import exponential_s
 from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
+from swarmpy.util.backoff import exponential_s
 
 FIRST_BACKOFF_S: Final = 1.0
 MAX_BACKOFF_S: Final = 30.0

@@ -13,7 +13,7 @@ from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
-from swarmpy.units import format_duration
+from swarmpy.util.units import format_duration
 
 NEW_SERVICE_MONITOR_S: Final = 10.0
 """How long the tasks of a new service must stay up by default.

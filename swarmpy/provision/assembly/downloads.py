@@ -19,12 +19,12 @@ from rattler import Channel, ChannelConfig
 from rattler.exceptions import InvalidChannelError, InvalidUrlError
 from yarl import URL
 
-from swarmpy.aio.processes import run_process
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.provision.assembly.cache import Cache
 from swarmpy.provision.assembly.lock import ArchiveParts, Part, pip_download_arguments
 from swarmpy.security.tls_client import client_context
-from swarmpy.units import human_bytes
+from swarmpy.util.aio.processes import run_process
+from swarmpy.util.units import human_bytes
 
 MIRROR_VARIABLE: Final = "CONDA_CHANNEL_ALIAS"
 STALL_TIMEOUT_S: Final = 60.0

@@ -11,9 +11,9 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.endpoints import HostPort, Transport
 from swarmpy.model.networking.network import NetworkRow
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link.forwarding import Neighbour

@@ -20,9 +20,9 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import blocking_until
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.network import NetworkRow
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link import ipv6, names

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.endpoints import Transport
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine import routes
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts

@@ -15,10 +15,10 @@ from typing import Final
 import pytest
 from structlog.testing import capture_logs
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress, ServiceEndpoint, ServiceNetwork
 from swarmpy.model.networking.network import NetworkRow
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket

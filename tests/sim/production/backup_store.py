@@ -8,13 +8,13 @@ from collections.abc import Mapping, Sequence
 
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, SavedBackup
 from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk
 from swarmpy.model.storage.backup_target import RepositoryAccess
+from swarmpy.util.clock import Clock
 from tests.sim.production.disks import Disks
 from tests.sim.production.worker import Worker
 

@@ -8,9 +8,9 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import Clock
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.health.checks import HealthCheckConfig, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult

@@ -15,7 +15,6 @@ from typing import TypeVar
 from google.protobuf import descriptor_pool, message_factory
 from msgspec import structs
 
-from swarmpy.ids import RandomBytes
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
@@ -78,6 +77,7 @@ from swarmpy.rpc.convert import from_proto, unpack
 from swarmpy.rpc.policy import PACKAGE
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.x509 import new_root
+from swarmpy.util.ids import RandomBytes
 from tests.sim.production.backup_store import BackupStore
 from tests.sim.production.disks import Disks
 from tests.sim.production.installations import Installations

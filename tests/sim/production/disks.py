@@ -7,12 +7,12 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import ExitStack
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.util.clock import Clock
 from tests.sim.production.worker import Worker
 
 CALL_S = 1.0

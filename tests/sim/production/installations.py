@@ -7,10 +7,10 @@ from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Self
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.upgrade import UpgradeArchive
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
+from swarmpy.util.clock import Clock
 from tests.sim.production.worker import Worker
 
 IMAGE_COPY_S = 2.0

@@ -12,7 +12,7 @@ from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse
 from swarmpy.model.workload.verdict import VerdictState
-from swarmpy.worker.programs.disk import failure_fault, stall_fault
+from swarmpy.worker.host_faults.disk import failure_fault, stall_fault
 from tests.sim.production.actor import operation
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
 from tests.sim.production.directories import FREE, HELD, Directories

@@ -28,7 +28,6 @@ from msgspec.structs import replace
 from swarmpy import __version__
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.api.v1 import edge_pb2
-from swarmpy.clock import Clock
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.firewall import FirewallSettings
@@ -51,6 +50,7 @@ from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import LocalRestarts, TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.endpoints import EndpointTable
 from swarmpy.worker.session.messages import inventory as inventory_reply
 from swarmpy.worker.session.messages import local_volumes

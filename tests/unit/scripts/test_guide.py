@@ -7,8 +7,8 @@ import re
 
 import pytest
 
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
 from tests.support.pages import ROOT, blocks, commands, pages
 
 GUIDE = [page for page in pages() if page.startswith("docs/guide/")]

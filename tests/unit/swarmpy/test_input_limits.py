@@ -10,7 +10,6 @@ import msgspec
 import pytest
 from aiohttp.test_utils import TestClient
 
-from swarmpy import template
 from swarmpy.client import Client
 from swarmpy.daemon.node_file import NAME, parse_node_file, read_node_file
 from swarmpy.engine_api.call import JSON, EngineState
@@ -20,6 +19,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.parsing import lenient_json
 from swarmpy.parsing.file_references import parse_file_reference
 from swarmpy.parsing.gpus import parse_gpus
+from swarmpy.util import template
 from tests.unit.swarmpy.engine_api.test_swarm_objects import Server
 
 DEEP = "[" * 100_000

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from swarmpy import template
 from swarmpy.cli.output import table
 from swarmpy.errors import SwarmError
-from swarmpy.template.optional_fields import FreeFormMapping, OmitEmptyDocument, TruthyEmptyObject
+from swarmpy.util import template
+from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument, TruthyEmptyObject
 
 DATA: dict[str, Any] = {
     "Name": "web",

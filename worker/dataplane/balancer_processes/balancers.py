@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import Backend, ServiceEndpoint, ServicePort
 from swarmpy.model.reports.stats_report import Traffic
 from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.balancer_processes.child import LoadBalancerSubprocess
 from swarmpy.worker.dataplane.balancer_processes.counters import CounterTotals, merge_traffic
 from swarmpy.worker.dataplane.balancer_processes.messages import ShutdownPhase

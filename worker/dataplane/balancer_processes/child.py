@@ -9,9 +9,9 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.networking.endpoints import Backend, ServiceEndpoint
 from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.balancer_processes.counters import TrafficBuffer

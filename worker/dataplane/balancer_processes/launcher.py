@@ -9,8 +9,8 @@ import subprocess
 from collections.abc import AsyncIterator, Callable
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.daemon.settings import ISOLATED_PYTHON
+from swarmpy.util.clock import Clock
 
 MAX_DEFAULT_PROCESSES: Final = 8
 """Cap on the default process count. At about this many, the single accepting process is saturated."""

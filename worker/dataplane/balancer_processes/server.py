@@ -10,11 +10,11 @@ import msgspec
 import structlog
 import uvloop
 
-from swarmpy import log as logs
-from swarmpy.aio.workarounds import backport_timeout_fix
-from swarmpy.bootstrap import startup
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.model.reports.version_counts import REPORT_INTERVAL_S
+from swarmpy.util import log as logs
+from swarmpy.util.aio.workarounds import backport_timeout_fix
+from swarmpy.util.bootstrap import startup
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.dataplane.balancer_processes import messages
 from swarmpy.worker.dataplane.balancer_processes.channel import Channel
 from swarmpy.worker.dataplane.protocol import FrameDecoder

@@ -18,8 +18,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.dns import wire
 from swarmpy.worker.dataplane.dns.wire import MalformedError, Query, RCode
 

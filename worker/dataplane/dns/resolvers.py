@@ -8,8 +8,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import is_ip_address
-from swarmpy.clock import Clock
+from swarmpy.util.addresses import is_ip_address
+from swarmpy.util.clock import Clock
 
 RELOAD_INTERVAL_S: Final = 1.0
 log = structlog.get_logger()

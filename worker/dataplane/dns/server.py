@@ -15,9 +15,9 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.backoff import exponential_s
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.backoff import exponential_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder
 from swarmpy.worker.dataplane.dns.tcp import TcpServer
 from swarmpy.worker.dataplane.dns.udp import UdpServer

@@ -19,8 +19,8 @@ from typing import Final, NamedTuple, Protocol, TypeVar
 
 import structlog
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.dataplane.dns.forwarder import Forwarder, Upstream
 from swarmpy.worker.dataplane.dns.resolvers import HostDnsServers
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, MAX_UDP_BYTES, Responder

@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
-from swarmpy.clock import Clock
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.dns import wire
 from swarmpy.worker.dataplane.dns.forwarder import Forwarder, ForwardRequest, Upstream
 from swarmpy.worker.dataplane.dns.responder import MAX_TCP_BYTES, Responder

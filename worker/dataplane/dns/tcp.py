@@ -7,7 +7,7 @@ import socket
 from collections.abc import Callable
 from typing import Final, Protocol, cast
 
-from swarmpy.clock import Clock, until_tick_s
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.dataplane.dns.udp import is_loopback
 from swarmpy.worker.dataplane.dns.wire import Query
 from swarmpy.worker.dataplane.sockets import BACKLOG

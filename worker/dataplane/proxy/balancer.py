@@ -9,11 +9,11 @@ import socket
 from collections.abc import Callable, Mapping
 from typing import Final
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import WAKE_TIMEOUT_S, Backend, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.reports.stats_report import Traffic
 from swarmpy.model.reports.version_counts import VersionCounts, merge_counts
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.proxy.admission import admit
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute, ListenKey, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.connection import BalancerState, HandOver, ProxyConnection

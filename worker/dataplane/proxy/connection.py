@@ -9,9 +9,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from swarmpy.addresses import IPV6_CLIENT_TOS
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import Backend
+from swarmpy.util.addresses import IPV6_CLIENT_TOS
+from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute
 from swarmpy.worker.dataplane.proxy.deadlines import ExpiryQueue
 from swarmpy.worker.dataplane.proxy.pool import (

@@ -11,10 +11,10 @@ from collections.abc import Callable, Collection, Hashable, Sequence
 from pathlib import Path
 from typing import Final, Protocol
 
-from swarmpy.addresses import IPV6_CLIENT_TOS
 from swarmpy.model.networking.endpoints import Backend, TargetPort, Transport, backends_for
 from swarmpy.model.networking.weights import weighted_cycle
 from swarmpy.model.reports.stats_report import Traffic
+from swarmpy.util.addresses import IPV6_CLIENT_TOS
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.fair_share import IdleConnectionTracker, TrackedConnection
 from swarmpy.worker.dataplane.proxy.reactor import Socket

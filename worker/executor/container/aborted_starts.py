@@ -14,12 +14,12 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.clock import Clock
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.hung_shims import kill_shim
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
-from swarmpy.worker.programs.shims import BUNDLES
+from swarmpy.worker.host_faults.shims import BUNDLES
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 
 ROLLBACK_TIMEOUT_S: Final = 15.0

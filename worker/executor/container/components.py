@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.docker_json.identifiers import layer_file
@@ -23,6 +22,7 @@ from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.credentials import Credentials
 from swarmpy.registry.node_settings import read_registry_settings
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
@@ -46,6 +46,7 @@ from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
 from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
 from swarmpy.worker.executor.directories import TaskDirectories, disk_error
 from swarmpy.worker.executor.ports import PortPool
+from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.image.access import ANY_USER, ImageUser
 from swarmpy.worker.image.components import ImageComponents, build_image_components
 from swarmpy.worker.image.peers import ImagePeers
@@ -55,7 +56,6 @@ from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import check_permitted
 from swarmpy.worker.manager_connection import ManagerConnection
-from swarmpy.worker.programs.monitor import ProgramMonitor
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.templates import expand_assignment
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback

@@ -13,8 +13,6 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import race
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.cluster.host_programs import ProgramUse, faults_for
@@ -24,7 +22,9 @@ from swarmpy.model.placement.required_capabilities import program_uses, runtime_
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.reasons import COMMAND_REASONS, Reason
-from swarmpy.units import is_whole_number
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.util.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_disk_write, run_tree_operation
 from swarmpy.worker.containerd.types import Mount, ProcessExit, ProcessStatus
@@ -56,13 +56,13 @@ from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, T
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult
 from swarmpy.worker.health.probers import probe
+from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image, PullEvent
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.source import LogSource
 from swarmpy.worker.logs.store import LogStore, TaskLog
 from swarmpy.worker.oci.command import build_argv
-from swarmpy.worker.programs.monitor import ProgramMonitor
 
 STARTS_PER_CORE: Final = 4
 """Concurrent container starts per CPU core. A start is mostly CPU-bound: it runs a shim, and runs runc twice."""

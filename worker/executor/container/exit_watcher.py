@@ -9,10 +9,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import raise_if_cancelled
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
 from swarmpy.errors import SwarmError
+from swarmpy.util.aio.cancellation import raise_if_cancelled
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.containerd.task_list import list_with_statuses
 from swarmpy.worker.containerd.types import Process, ProcessExit, ProcessStatus, TaskExit
 from swarmpy.worker.executor.container.protocols import ContainerdClient

@@ -18,8 +18,8 @@ import msgspec
 
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import precondition
-from swarmpy.files import write_atomic
 from swarmpy.model.networking.network import HOST_GATEWAY
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image

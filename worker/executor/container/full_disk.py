@@ -24,7 +24,7 @@ from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import TaskState
 from swarmpy.reasons import Reason
-from swarmpy.trees import ignore_error, remove_contents
+from swarmpy.util.trees import ignore_error, remove_contents
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.executor.container.files import ContainerFiles

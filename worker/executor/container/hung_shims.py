@@ -15,8 +15,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.linux import proc
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.containerd.types import ProcessExit
 
 POLL_INTERVAL_S: Final = 10.0

@@ -13,9 +13,7 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
 from swarmpy.model.storage.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
@@ -23,7 +21,9 @@ from swarmpy.model.storage.image_volumes import is_image_volume, uncovering_path
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
 from swarmpy.model.storage.volume_transfer import replaced_name
 from swarmpy.model.workload.hook import is_hook_job
-from swarmpy.trees import iter_names, remove_tree
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.files import sync_file_system, write_atomic
+from swarmpy.util.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd import types

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import precondition
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.concurrency.fairness import run_disk_write
 from swarmpy.worker.executor.container.mount_setup import SOURCE_TIMEOUT_S
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec

@@ -10,9 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final, TypeVar
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import new_id
 from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.mounts import normalize_path, writable_mounts
@@ -20,6 +18,8 @@ from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.storage.volume_claim import slot_key
 from swarmpy.model.workload.hook import owner_name
 from swarmpy.reasons import Reason
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.ids import new_id
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs_mounts, volume_mounts, with_host_flags

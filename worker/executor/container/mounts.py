@@ -12,13 +12,13 @@ from typing import Final
 
 from msgspec.structs import replace as replace_fields
 
-from swarmpy import units
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import invalid, precondition
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, ContainerSpec, Mount
 from swarmpy.model.states import MountType
 from swarmpy.parsing import engine_paths
+from swarmpy.util import units
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.volume.mount_syscalls import is_shared

@@ -12,7 +12,6 @@ from typing import Any, Final
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import short_id
 from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.spec.container import HostConfig
 from swarmpy.model.spec.kernel import DOMAIN_NAME
@@ -20,6 +19,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Isolatio
 from swarmpy.model.states import NamespaceMode
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
+from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
@@ -35,6 +35,8 @@ from swarmpy.worker.executor.container.protocols import ContainerdClient, ImageP
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.plan import identity_env, spec_env
 from swarmpy.worker.executor.protocol import signal_number
+from swarmpy.worker.host_faults.installed import locate
+from swarmpy.worker.host_faults.table import INIT
 from swarmpy.worker.image.access import ImageUser
 from swarmpy.worker.image.types import Image, ProgressCallback, RootfsSnapshot, image_labels
 from swarmpy.worker.machine.namespace import is_pinned
@@ -46,8 +48,6 @@ from swarmpy.worker.oci.limits import build_resources
 from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve_user
-from swarmpy.worker.programs.installed import locate
-from swarmpy.worker.programs.table import INIT
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname

@@ -13,12 +13,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.reasons import Reason
-from swarmpy.retry import retry
-from swarmpy.suppress import suppress_code
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import SystemClock
+from swarmpy.util.retry import retry
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles

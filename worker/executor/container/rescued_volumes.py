@@ -19,10 +19,10 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.files import sync_file_system, write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
-from swarmpy.trees import iter_names
+from swarmpy.util.files import sync_file_system, write_atomic
+from swarmpy.util.trees import iter_names
 from swarmpy.worker.executor.container.data_search import DataFile, is_within_limits, with_journals
 from swarmpy.worker.volume.store import VolumeStore
 

@@ -13,8 +13,8 @@ from functools import partial
 from pathlib import Path
 from typing import IO, Final, TypeVar
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import SwarmError
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container import chroot

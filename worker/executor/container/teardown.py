@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore, run_tree_operation
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.protocols import (

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.trees import iter_names
+from swarmpy.util.trees import iter_names
 
 _CHUNK_BYTES: Final = 1024 * 1024
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC

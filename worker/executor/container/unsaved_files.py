@@ -21,8 +21,6 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
@@ -31,7 +29,9 @@ from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.unsaved_files import MAX_REPORTED, UnsavedFiles, with_path
 from swarmpy.model.storage.volume import LOCAL
 from swarmpy.model.workload.helper_services import helped_name, is_helper
-from swarmpy.trees import ignore_error, raise_error, walk
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock, until_tick_s
+from swarmpy.util.trees import ignore_error, raise_error, walk
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, with_journals

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.trees import is_empty_directory
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.trees import is_empty_directory
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.tree_copy import FileMetadata

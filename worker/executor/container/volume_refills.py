@@ -23,7 +23,7 @@ from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.storage.image_volumes import merges_new_files, volume_name
 from swarmpy.model.storage.mounts import backed_up_mounts, normalize_path
 from swarmpy.model.workload.hook import is_hook_job, owner_name
-from swarmpy.trees import iter_names, remove_tree
+from swarmpy.util.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient

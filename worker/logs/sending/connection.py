@@ -11,9 +11,9 @@ from typing import TYPE_CHECKING, Any, Final, Protocol
 
 import msgspec
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.aio.workarounds import abort
 from swarmpy.model.logs.receivers import TCP, TLS, UDP, UNIX, UNIXGRAM, LogReceiver
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.aio.workarounds import abort
 
 if TYPE_CHECKING:
     from ssl import SSLContext

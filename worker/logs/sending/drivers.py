@@ -13,7 +13,6 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.logs.log_options import REMOTE_DRIVERS, parse_bool, parse_count, parse_seconds, parse_size
 from swarmpy.model.logs.receivers import (
     TLS,
@@ -27,6 +26,7 @@ from swarmpy.model.logs.receivers import (
     parse_syslog_address,
 )
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.logs.sending.connection import LogReceiverConnection, connect
 from swarmpy.worker.logs.sending.encoders import JOURNAL_SOCKET as JOURNAL
 from swarmpy.worker.logs.sending.encoders import (

@@ -19,9 +19,9 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import precondition
-from swarmpy.ids import short_id
 from swarmpy.model.logs.log_options import FACILITIES, parse_bool, parse_facility
 from swarmpy.model.logs.receivers import TLS, UDP
+from swarmpy.util.ids import short_id
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.source import SEVERITY, LogSource
 

@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.model.logs.receivers import DEFAULT_LOKI_LABELS, LokiAddress, parse_loki_labels
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.logs.format import LogLine
 from swarmpy.worker.logs.sending.connection import SEND_TIMEOUT_S, LogBatchRejectedError, LogReceiverConnection
 from swarmpy.worker.logs.sending.source import LogSource

@@ -12,8 +12,8 @@ from typing import Final
 
 import structlog
 
-from swarmpy.backoff import full_jitter_s
-from swarmpy.clock import Clock
+from swarmpy.util.backoff import full_jitter_s
+from swarmpy.util.clock import Clock
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.connection import LogBatchRejectedError, LogReceiverConnection
 from swarmpy.worker.logs.sending.line_queue import LogLineQueue

@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.ids import short_id
 from swarmpy.model.logs.log_attributes import render_tag, select_attributes
-from swarmpy.template.optional_fields import FreeFormMapping
+from swarmpy.util.ids import short_id
+from swarmpy.util.template.optional_fields import FreeFormMapping
 from swarmpy.worker.logs.format import Stream
 
 SEVERITY: Final = {Stream.STDERR: 3, Stream.STDOUT: 6}

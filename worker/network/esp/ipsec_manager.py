@@ -12,8 +12,8 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.networking.network_keys import KeyRing
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.network.esp import messages
 from swarmpy.worker.network.esp.state import CATCH_ALL_POLICIES, IpsecState, desired_state, plan_changes
 from swarmpy.worker.network.link.paths import ENCRYPTED_PORT, NodeNetworkConfig

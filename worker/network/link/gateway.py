@@ -19,8 +19,8 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.model.networking.network import derive_mac_address
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.network.link import messages, mtu, names, routing, sysctl
 from swarmpy.worker.network.link.leases import AddressLeaseStore
 from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig

@@ -20,7 +20,7 @@ from ipaddress import IPv4Address, IPv6Address, IPv6Interface, IPv6Network
 from pathlib import Path
 from typing import Final
 
-from swarmpy.addresses import TASK_IPV6_FALLBACK_RANGE, TASK_IPV6_PREFERRED_RANGE
+from swarmpy.util.addresses import TASK_IPV6_FALLBACK_RANGE, TASK_IPV6_PREFERRED_RANGE
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.link import messages, names, sysctl
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket

@@ -10,9 +10,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import ENCRYPTED_PORT_OFFSET, VXLAN_PORT
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.files import make_directory, write_atomic
+from swarmpy.util.addresses import ENCRYPTED_PORT_OFFSET, VXLAN_PORT
+from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.network.link import names
 
 _log = structlog.get_logger()

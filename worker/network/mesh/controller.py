@@ -20,16 +20,16 @@ from typing import TYPE_CHECKING, Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.background_writer import BackgroundWriter
-from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
 from swarmpy.daemon.node_address import is_local_address
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import make_directory
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
+from swarmpy.util.background_writer import BackgroundWriter
+from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
+from swarmpy.util.files import make_directory
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh import support

@@ -13,8 +13,8 @@ from typing import Final
 
 from swarmpy.daemon import wireguard_go
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.files import write_atomic
 from swarmpy.model.networking.mesh import MeshDriver
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.network.link import messages, names
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
 from swarmpy.worker.network.mesh.support import TUN_DEVICE, userspace_unsupported_reason

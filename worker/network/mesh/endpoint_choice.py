@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from ipaddress import IPv4Network, ip_address, ip_network
 from typing import Final
 
-from swarmpy.addresses import Address, is_private_address, is_reachable_address
 from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
+from swarmpy.util.addresses import Address, is_private_address, is_reachable_address
 from swarmpy.worker.network.mesh.wg_config import PeerStatus
 
 SILENCE_S: Final = 2.5

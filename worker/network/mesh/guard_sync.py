@@ -13,9 +13,9 @@ from typing import Final
 
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import SwarmError
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, watch_removals
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts, guarded_ports
 from swarmpy.worker.network.mesh.layout import MeshLayout

@@ -14,7 +14,7 @@ from ipaddress import IPv4Network
 import structlog
 
 from swarmpy.errors import Code
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import MessageType, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.sock import Netfilter, NetfilterSocket

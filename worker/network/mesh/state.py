@@ -11,10 +11,10 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.files import make_directory, write_atomic
 from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
+from swarmpy.util.files import make_directory, write_atomic
 
 _KEY_CHARACTERS: Final = 44
 _log: Final = structlog.get_logger()

@@ -12,10 +12,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.daemon.client import connect_nonblocking
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer
+from swarmpy.util.clock import Clock
 from swarmpy.worker.machine import routes
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.mesh import endpoint_choice, wg

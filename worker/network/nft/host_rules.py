@@ -22,7 +22,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
-from swarmpy.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS, VXLAN_PORT
+from swarmpy.util.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS, VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
     MessageType,
     NetfilterHook,

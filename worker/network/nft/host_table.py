@@ -11,7 +11,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import IPV4, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import interface

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.suppress import suppress_code
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.network.nft.openings import TASK_FORWARDING, FirewallOpening
 
 IN_USE: Final = Path("/proc/thread-self/net/ip_tables_names")

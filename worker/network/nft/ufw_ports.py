@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from ipaddress import IPv4Network, collapse_addresses
 from typing import Final
 
-from swarmpy.addresses import TASK_PORTS
+from swarmpy.util.addresses import TASK_PORTS
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import NftBatch
 from swarmpy.worker.machine.netfilter.sock import Netfilter

@@ -14,7 +14,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.files import write_atomic
+from swarmpy.util.files import write_atomic
 
 _log: Final = structlog.get_logger()
 

@@ -18,10 +18,10 @@ from typing import Final
 
 import structlog
 
-from swarmpy.addresses import ECHO_PORT
-from swarmpy.aio.cancellation import wait_readable
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.model.networking.ping import MoveNotice, PathMtu
+from swarmpy.util.addresses import ECHO_PORT
+from swarmpy.util.aio.cancellation import wait_readable
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.machine.tcp_probes import address_family
 
 PAIRS_PER_BURST: Final = 4

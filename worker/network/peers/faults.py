@@ -9,8 +9,8 @@ from typing import Final
 import structlog
 from msgspec.structs import replace
 
-from swarmpy.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.model.networking.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
+from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayPath

@@ -12,11 +12,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.addresses import ECHO_PORT, is_ip_address
-from swarmpy.aio.repeat import Repeat, repeat
-from swarmpy.clock import Clock
 from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress, Transport
 from swarmpy.model.networking.ping import PeerFault
+from swarmpy.util.addresses import ECHO_PORT, is_ip_address
+from swarmpy.util.aio.repeat import Repeat, repeat
+from swarmpy.util.clock import Clock
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.detector import FailureDetector
 

@@ -18,9 +18,9 @@ from typing import Final, NamedTuple, Protocol
 
 import structlog
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import SwarmError
 from swarmpy.model.networking.ping import OverlayKind
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT, SERIES_PROBES, probe_until_answered, start_probe
 from swarmpy.worker.network.peers.monitor import PeerMonitor

@@ -12,14 +12,14 @@ from typing import Any, Final
 
 import msgspec
 
-from swarmpy.addresses import PROBE_PORTS, is_ip_address
-from swarmpy.aio.cancellation import wait_readable
-from swarmpy.aio.exception_groups import unwrap_exception_group
 from swarmpy.api.v1 import ping_pb2 as pb
 from swarmpy.api.v1 import ping_pb2_grpc
-from swarmpy.clock import Clock, wait_with_timeout
 from swarmpy.errors import invalid, precondition
 from swarmpy.model.networking.ping import MAX_PING_NODES, PathMeasurement
+from swarmpy.util.addresses import PROBE_PORTS, is_ip_address
+from swarmpy.util.aio.cancellation import wait_readable
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 from swarmpy.worker.network.peers.echo import measure_mtu
 from swarmpy.worker.network.peers.monitor import can_probe

@@ -13,7 +13,7 @@ import select
 import socket
 from dataclasses import dataclass, field
 
-from swarmpy.addresses import PROBE_PORTS
+from swarmpy.util.addresses import PROBE_PORTS
 from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 
 

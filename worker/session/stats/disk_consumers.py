@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, MAX_NAME_LENGTH, DiskConsumer, DiskSample
-from swarmpy.trees import measure_tree
+from swarmpy.util.clock import Clock
+from swarmpy.util.trees import measure_tree
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.task.runner import TaskRunner
 

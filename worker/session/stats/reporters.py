@@ -7,8 +7,8 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from swarmpy.clock import Clock
 from swarmpy.model.reports.version_counts import REPORT_INTERVAL_S, VersionCounts
+from swarmpy.util.clock import Clock
 from swarmpy.worker.session.stats.sampler import StatsSampler
 
 TakeVersionCounts = Callable[[], Awaitable[tuple[VersionCounts, ...]]]

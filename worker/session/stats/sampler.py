@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.clock import Clock
 from swarmpy.model.networking.ping import PeerFault
 from swarmpy.model.reports.stats_report import (
     MAX_PERIOD_S,
@@ -25,6 +24,7 @@ from swarmpy.model.reports.stats_report import (
     round_period_s,
 )
 from swarmpy.model.states import Runtime
+from swarmpy.util.clock import Clock
 from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.session.stats.counters import AT_START, UNKNOWN, ResourceCounters, compute_rates
 from swarmpy.worker.session.stats.machine import HostUsageSample, read_fullest_disk, read_machine

@@ -11,13 +11,13 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import containers_pb2, dispatcher_pb2, tunnels_pb2_grpc
 from swarmpy.api.v1 import tunnels_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.rpc.status import RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY, to_result
+from swarmpy.util.aio.cancellation import race
 from swarmpy.worker.session.tunnels import policy
 
 CONNECT_TIMEOUT_S: Final = 6.0

@@ -8,14 +8,14 @@ from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Interface, IPv4Network
 from typing import Protocol
 
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found
 from swarmpy.event_bus import EventBus
-from swarmpy.ids import new_id
 from swarmpy.model.networking.network import BRIDGE, Network, NetworkRow, NetworkSpec
 from swarmpy.model.states import NetworkDriver, enum_name
 from swarmpy.model.validate import validate_local_network
 from swarmpy.reasons import Reason
+from swarmpy.util.clock import Clock
+from swarmpy.util.ids import new_id
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.standalone.local.addresses import check_no_overlap, with_subnet
 from swarmpy.worker.standalone.local.store import LocalNetworks

@@ -12,9 +12,9 @@ import msgspec
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import make_directory, write_atomic
-from swarmpy.ids import SHORT_ID_LENGTH
 from swarmpy.model.networking.network import PARENT, Network, is_network_mode
+from swarmpy.util.files import make_directory, write_atomic
+from swarmpy.util.ids import SHORT_ID_LENGTH
 from swarmpy.worker.assignments import TaskNetworkAttachment
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.standalone.local.addresses import allocate_addresses

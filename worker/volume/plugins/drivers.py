@@ -7,9 +7,9 @@ from collections.abc import AsyncGenerator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.clock import Clock, until_tick_s
 from swarmpy.errors import not_found
 from swarmpy.model.cluster.node import LATEST
+from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 from swarmpy.worker.volume.plugins.discovery import PluginAddress, find_plugins
 

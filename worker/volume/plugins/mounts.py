@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
-from swarmpy.aio.cancellation import run_to_completion
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.model.base import Model
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 

@@ -14,9 +14,9 @@ from typing import Any, Final
 import msgspec
 import tenacity
 
-from swarmpy.aio.dedicated_thread import run_in_dedicated_thread
-from swarmpy.clock import Clock
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.clock import Clock
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 from swarmpy.worker.volume.plugins.discovery import PluginAddress
 from swarmpy.worker.volume.plugins.volume import PluginVolume, normalize_go_keys

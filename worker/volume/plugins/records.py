@@ -13,7 +13,7 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.files import write_atomic
+from swarmpy.util.files import write_atomic
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.volume.store import Volume
 

@@ -15,7 +15,7 @@ from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJu
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.workload.analysis import AnalysisVerdict
-from swarmpy.units import parse_percentage
+from swarmpy.util.units import parse_percentage
 from tests.support.scenario import check_scenario
 
 

@@ -7,8 +7,8 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.deploy.adoption.start import FirstStep
-from swarmpy.deploy.adoption.undo import AdoptionUndo
+from swarmpy.deploy.adopt_compose.start import FirstStep
+from swarmpy.deploy.adopt_compose.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor

@@ -13,7 +13,6 @@ import msgspec
 import pytest
 
 from swarmpy.api.v1 import control_pb2, control_pb2_grpc, node_pb2, node_pb2_grpc, stats_pb2, stats_pb2_grpc
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code
 from swarmpy.manager.api.authorization import Authorizer, caller_node_id
 from swarmpy.manager.api.cluster_reads import RedactionInterceptor
@@ -35,6 +34,7 @@ from swarmpy.rpc.tls import live_server_credentials
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject, spiffe_uri
 from swarmpy.security.x509 import RootCaKeyPair, issue, new_csr_pem, new_key_pem
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.membership.new_cluster import NewClusterState
 from tests.support.api import control_servicer
 from tests.support.new_cluster import new_cluster_state

@@ -10,7 +10,6 @@ import grpc.aio
 import msgspec
 import pytest
 
-from swarmpy.aio.cancellation import race
 from swarmpy.api.v1 import dispatcher_pb2, tunnels_pb2, tunnels_pb2_grpc
 from swarmpy.errors import Code, not_found
 from swarmpy.manager.api.tunnels.opener import NODE_CHECK_INTERVAL_S
@@ -21,6 +20,7 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.dial import WINDOW_BYTES, manager_channel
 from swarmpy.rpc.status import NODE_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
+from swarmpy.util.aio.cancellation import race
 from tests.support.store import put
 from tests.support.tunnels import METHOD, tunnel_rig
 

@@ -10,12 +10,12 @@ from types import SimpleNamespace
 
 import pytest
 
+from swarmpy.backup.restic.snapshots import Bundle
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.backups.images import HeldImage, bundles_by_digest, restore_image, save_images
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.registry.manifests import digest_of
-from swarmpy.restic.snapshots import Bundle
 
 BASE = b"base" * 300_000
 

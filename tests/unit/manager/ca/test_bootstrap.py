@@ -17,9 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import until
-from swarmpy.addresses import Address
 from swarmpy.api.v1 import node_pb2 as pb
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.ca import bootstrap
 from swarmpy.manager.ca.authority import CertificateAuthority
@@ -37,6 +35,8 @@ from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject, from_alternative_names
 from swarmpy.security.tls_server import server_context
 from swarmpy.security.x509 import new_csr_pem, new_key_pem, valid_from, validity
+from swarmpy.util.addresses import Address
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.membership.join import JoinResult, request_join
 from tests.support.clock import settle
 from tests.support.new_cluster import new_cluster_state

@@ -5,7 +5,6 @@ import os
 
 import pytest
 
-from swarmpy.digest import hex_digest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.cluster import ClusterSettingsApi
 from swarmpy.manager.ca import join_tokens
@@ -14,6 +13,7 @@ from swarmpy.manager.store.tables import CLUSTERS, JOIN_TOKENS, NODES
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security.tokens import new_token
 from swarmpy.security.x509 import new_csr_pem, new_key_pem
+from swarmpy.util.digest import hex_digest
 from tests.support.clock import FakeClock
 from tests.support.new_cluster import new_cluster_state
 from tests.support.store import running_store

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from swarmpy.api.v1 import membership_pb2 as pb
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.member_record import (
     LOG_DIRECTORY,
@@ -25,6 +24,7 @@ from swarmpy.manager.raft.log import storage
 from swarmpy.manager.raft.log.disk import OsDisk
 from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import SystemClock
 from tests.support.membership_server import MembershipServer, first_manager_identity, membership_server
 
 OWN = "127.0.0.9:2377"

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.clock import WALL_POLL_INTERVAL_S
 from swarmpy.manager.orchestrator.departures import HANDOVER_TIMEOUT_S
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.spec.service_spec import RestartPolicy, UpdateConfig
 from swarmpy.model.states import Availability, UpdateOrder, UpdateState
+from swarmpy.util.clock import WALL_POLL_INTERVAL_S
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
 from tests.support.store import running_store

@@ -11,7 +11,6 @@ import msgspec
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.files import write_atomic
 from swarmpy.manager.api.snapshots import save_snapshot
 from swarmpy.manager.membership.member_record import RaftMemberRecord
 from swarmpy.manager.raft.log.disk import Disk
@@ -54,6 +53,7 @@ from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.model.workload.helper_services import loader_name
 from swarmpy.model.workload.service import Service
 from swarmpy.security.identity import Identity
+from swarmpy.util.files import write_atomic
 from tests.support.clock import FakeClock
 from tests.support.recovery import CrashingDisk, SimulatedCrash, counting_bytes, make_sealer, write_log
 from tests.support.store import FakeProposer, put, running_store

@@ -7,8 +7,8 @@ import io
 import pytest
 
 from scripts.trial.images import EXAMPLE
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
 
 
 @pytest.mark.parametrize(

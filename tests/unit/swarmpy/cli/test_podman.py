@@ -2,10 +2,10 @@
 
 import pytest
 
+from swarmpy.compose.builds import ComposeBuild
+from swarmpy.deploy.packing.builders import BuildRequest
 from swarmpy.deploy.uploads import choose_builder
 from swarmpy.registry.platforms import Platform
-from swarmpy.shipping.builders import BuildRequest
-from swarmpy.stack.builds import ComposeBuild
 
 PODMAN = """#!/bin/sh
 case "$*" in

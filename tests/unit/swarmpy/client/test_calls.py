@@ -28,7 +28,6 @@ from swarmpy.client.call import Caller
 from swarmpy.client.containers import Containers
 from swarmpy.client.images import Images
 from swarmpy.errors import Code, SwarmError, node_removed
-from swarmpy.ids import new_id
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.deploys.adoption import ImagePull
 from swarmpy.model.spec.service_spec import ContainerSpec, ServiceMode, ServiceSpec, TaskSpec
@@ -36,6 +35,7 @@ from swarmpy.model.states import Availability, ModeKind, NodeRole, Runtime
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.rpc.status import to_metadata
+from swarmpy.util.ids import new_id
 from tests.support.control import FakeCluster
 from tests.support.registries import InstantClock
 

@@ -8,7 +8,6 @@ import aiohttp
 from yarl import URL
 
 from swarmpy.client import Changes, Consensus, ConsensusMember, ListedService, SwarmError
-from swarmpy.clock import SystemClock
 from swarmpy.dashboard.server import serve
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.deploys.stack_deploy import StackDeploy
@@ -18,6 +17,7 @@ from swarmpy.model.spec.config import Config
 from swarmpy.model.spec.secret import Secret
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import SystemClock
 
 
 def returning(value):

@@ -12,7 +12,6 @@ from yarl import URL
 
 from swarmpy.client import Code, SwarmError
 from swarmpy.client.sso import PendingLogin
-from swarmpy.clock import SystemClock
 from swarmpy.daemon.installation import Installation
 from swarmpy.dashboard.shared import sessions, upgrades
 from swarmpy.dashboard.shared.server import LOGIN_BURST, SESSION_COOKIE, serve_shared
@@ -21,6 +20,7 @@ from swarmpy.model.access.users import CallerIdentity, Token, User
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import Service
 from swarmpy.security.pkce import state_of
+from swarmpy.util.clock import SystemClock
 from tests.support.clock import FakeClock, settle
 from tests.support.users import grant, in_stack
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning, status

@@ -7,14 +7,14 @@ from msgspec.structs import replace
 
 from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.adopt import _keep_docker_defaults
+from swarmpy.compose.diff.diff import replaces_tasks
+from swarmpy.deploy.packing.project_volumes import ProjectVolumePlan
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.states import Defaults, RestartCondition
-from swarmpy.shipping.project_volumes import ProjectVolumePlan
-from swarmpy.spec_diff.diff import replaces_tasks
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.users import access_api

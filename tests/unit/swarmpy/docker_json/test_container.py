@@ -8,7 +8,6 @@ from typing import Any, Final
 import msgspec
 import pytest
 
-from swarmpy import template
 from swarmpy.cli.container.ls import container_row
 from swarmpy.docker_json.container import container_document
 from swarmpy.docker_json.container_request import parse_container_request
@@ -29,6 +28,7 @@ from swarmpy.model.spec.container import (
 )
 from swarmpy.model.spec.service_spec import ContainerSpec, Healthcheck, Mount, NetworkAttachment, TaskSpec
 from swarmpy.model.states import MountType
+from swarmpy.util import template
 
 UP, PAUSED, EXITED = ContainerStatus.RUNNING, ContainerStatus.PAUSED, ContainerStatus.EXITED
 STARTING, UNHEALTHY = HealthState.STARTING, HealthState.UNHEALTHY

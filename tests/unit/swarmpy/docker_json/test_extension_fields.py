@@ -31,7 +31,7 @@ from swarmpy.model.spec.service_spec import (
 )
 from swarmpy.model.states import ModeKind, PlacementStrategy, Runtime, UpdateState, VolumeAffinity
 from swarmpy.model.workload.service import Endpoint, Service, UpdateStatus
-from swarmpy.template.optional_fields import with_zero_values
+from swarmpy.util.template.optional_fields import with_zero_values
 from tests.unit.swarmpy.docker_json.test_requests import WHOLE
 
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import json
 
-from swarmpy import template
 from swarmpy.client.images import ImageDetail
 from swarmpy.docker_json.image import image_document, shared_bytes, with_legacy_container_fields
 from swarmpy.model.spec.image import ImageLayer, LocalImage
+from swarmpy.util import template
 
 
 def test_docker_compose_1_finds_the_volumes_of_an_image() -> None:

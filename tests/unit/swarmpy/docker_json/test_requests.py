@@ -41,7 +41,7 @@ from swarmpy.model.states import (
     Runtime,
     UpdateOrder,
 )
-from swarmpy.template.optional_fields import with_zero_values
+from swarmpy.util.template.optional_fields import with_zero_values
 
 WHOLE = ServiceSpec(
     name="web",

@@ -18,14 +18,14 @@ import pytest_asyncio
 from aiohttp import web
 
 from scripts.cluster.polling import until
-from swarmpy.build.buildah import Buildah, OutputCallback
-from swarmpy.buildkit.build import Builder
-from swarmpy.buildkit.control import BuildKit
-from swarmpy.buildkit.session import SessionRegistry
 from swarmpy.client import Client
 from swarmpy.engine_api.call import EngineState
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.errors import precondition
+from swarmpy.image_build.buildah import Buildah, OutputCallback
+from swarmpy.image_build.buildkit.build import Builder
+from swarmpy.image_build.buildkit.control import BuildKit
+from swarmpy.image_build.buildkit.session import SessionRegistry
 from tests.support.buildah import export_output
 from tests.support.buildkit_client import SessionFiles, attach_session, attach_shared_session, build, grpc_channel
 from tests.support.images import Entry, digest_of, tar_bytes

@@ -25,11 +25,11 @@ from swarmpy.engine_api.profiles import (
 )
 from swarmpy.engine_api.registry_auth import parse_auth_header
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.ids import new_id
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.spec.container import Container, ContainerConfig
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.reasons import Reason
+from swarmpy.util.ids import new_id
 
 NOW = 1_800_000_000.0
 SPEC = {

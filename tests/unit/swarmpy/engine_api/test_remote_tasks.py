@@ -13,7 +13,7 @@ from swarmpy.engine_api.errors import ApiError
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.remote_tasks import locate_container, task_id_prefixes
 from swarmpy.errors import Code, SwarmError
-from swarmpy.ids import ID_LENGTH, base36
+from swarmpy.util.ids import ID_LENGTH, base36
 
 
 @given(st.integers(0, 2**128 - 1), st.integers(12, 63))

@@ -22,7 +22,7 @@ from swarmpy.rpc.status import CREDENTIAL_KEY, SOURCE_KEY, to_error
 from swarmpy.security import x509
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.user_tokens import new_user_token
-from swarmpy.worker.programs.disk import stall_fault
+from swarmpy.worker.host_faults.disk import stall_fault
 from tests.unit.swarmpy.gateway.conftest import ROOT, TOKEN, RunningGateway
 
 LIST = "/swarmpy.api.v1.Control/ListServices"

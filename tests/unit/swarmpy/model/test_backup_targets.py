@@ -2,12 +2,12 @@
 
 import pytest
 
+from swarmpy.backup.restic.errors import ErrorOutput
+from swarmpy.backup.restic.process import restic_location
 from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, read_credentials
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup_target import TargetCredentials, target_kind
-from swarmpy.restic.errors import ErrorOutput
-from swarmpy.restic.process import restic_location
 
 NO_FILES = {"ssh_key": None, "ca_cert": None, "ssh_host_key": None}
 

@@ -8,6 +8,9 @@ from pathlib import Path
 import click
 import pytest
 
+from swarmpy.backup.restic.errors import ErrorOutput
+from swarmpy.backup.restic.process import build_command, restic_location
+from swarmpy.backup.restic.snapshots import Snapshot, abandoned, complete_backups, expired
 from swarmpy.cli.backup.credentials import CREDENTIAL_FLAGS, read_credentials
 from swarmpy.cli.flags.field_mapping import flag_for_field
 from swarmpy.cli.flags.values import FlagValues
@@ -19,9 +22,6 @@ from swarmpy.model.storage.backup import BackupPoint, saved_together, select_poi
 from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials, check_credentials
 from swarmpy.model.validate import validate_service
 from swarmpy.parsing.backup import SETTINGS, format_settings, with_settings
-from swarmpy.restic.errors import ErrorOutput
-from swarmpy.restic.process import build_command, restic_location
-from swarmpy.restic.snapshots import Snapshot, abandoned, complete_backups, expired
 from swarmpy.security.recovery_key import check_recovery_key, new_recovery_key, repository_access
 from tests.unit.swarmpy.model.spec.test_autoscaling import spec_from
 

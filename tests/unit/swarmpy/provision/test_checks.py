@@ -7,12 +7,12 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.addresses import Address, parse_address
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.provision import checks
 from swarmpy.provision.archive import Manifest, ReleaseArchive
+from swarmpy.util.addresses import Address, parse_address
 
 ARCHIVES = [
     ReleaseArchive(Path(f"{name}.tar.gz"), Manifest("0.10.0", name, "2.34"), "0" * 64, 300_000_000)

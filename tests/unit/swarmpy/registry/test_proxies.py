@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import SwarmError
-from swarmpy.proxies import Proxies, read_proxies
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.reference import parse_reference
 from swarmpy.registry.settings import RegistrySettings, read_settings
 from swarmpy.registry.transport import RegistryRetryPolicy
+from swarmpy.util.proxies import Proxies, read_proxies
 from tests.support.http_proxy import HttpProxy
 from tests.support.ports import free_port
 from tests.support.registries import InstantClock

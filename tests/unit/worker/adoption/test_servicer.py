@@ -3,8 +3,8 @@
 from types import SimpleNamespace
 
 from swarmpy.client.adoptions import pack, unpack
-from swarmpy.clock import SystemClock
 from swarmpy.model.deploys.adoption import DockerObject, NodeSurvey, SurveyQuery
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.adoption import host
 from swarmpy.worker.adoption.servicer import NodeAdoptionsServicer
 from swarmpy.worker.machine import dockerd

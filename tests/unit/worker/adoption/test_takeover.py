@@ -2,8 +2,8 @@
 
 from types import SimpleNamespace
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.deploys.adoption import Adoption, OldContainer, Takeover
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.adoption.takeover import ProjectTakeover
 
 RUNNING = {"Running": True, "StartedAt": "2026-01-01T00:00:00Z"}

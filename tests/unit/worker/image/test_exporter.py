@@ -11,10 +11,10 @@ from typing import Any, cast
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.registry.manifests import Descriptor, Manifest, digest_of
 from swarmpy.registry.platforms import host_platform
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.containerd import types as containerd
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.content import ContentStoreClient

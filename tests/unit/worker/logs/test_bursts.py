@@ -8,8 +8,8 @@ import shutil
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.line_queue import BASE_BYTES
 from swarmpy.worker.logs.store import READ_BYTES, LogStore

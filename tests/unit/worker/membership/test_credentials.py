@@ -12,12 +12,12 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster import until
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import NodeRole
 from swarmpy.security import identity as identities
 from swarmpy.security import node_key
 from swarmpy.security.unlock_key import new_unlock_key, unlock_key_id
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.membership import renewal
 from swarmpy.worker.membership.credentials import NodeCredentials
 from swarmpy.worker.membership.identity_store import IdentityStore

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 
 from scripts.cluster import until
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.security import identity as identities
 from swarmpy.security import node_key
 from swarmpy.security.identity import Identity
 from swarmpy.security.unlock_key import new_unlock_key, unlock_key_id
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.membership.identity_store import IdentityStore
 from tests.support.new_cluster import new_cluster_state
 from tests.support.supervisor import run_fake_supervisor

@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from swarmpy.addresses import Address
+from swarmpy.util.addresses import Address
 from swarmpy.worker.membership.join import tls_error
 
 NOT_YET_VALID, HAS_EXPIRED, SELF_SIGNED = 9, 10, 18

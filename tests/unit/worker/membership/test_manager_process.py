@@ -9,9 +9,9 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.manager_process import (
     CONTACT_TIMEOUT_S,

@@ -13,12 +13,12 @@ from typing import Any, cast
 import pytest
 
 from swarmpy.api.v1 import dispatcher_pb2 as pb
-from swarmpy.clock import SystemClock
 from swarmpy.model.cluster.node import Capability, NodeDescription
 from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.handler_table import HandlerTable
 from swarmpy.security.identity import Identity
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.member import ClusterComponents

@@ -11,14 +11,14 @@ from typing import Any, cast
 
 import pytest
 
-from swarmpy.addresses import Address
-from swarmpy.clock import Clock, SystemClock
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.security import identity as identities
 from swarmpy.security.identity import Identity
+from swarmpy.util.addresses import Address
+from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.addresses import AddressOptions
 from swarmpy.worker.membership.certificate_process import CertificateRequestSubprocess

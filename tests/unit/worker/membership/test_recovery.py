@@ -12,7 +12,6 @@ import msgspec
 import pytest
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.clock import SystemClock
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.recovery import (
     ORDER_FILE,
@@ -22,6 +21,7 @@ from swarmpy.model.cluster.recovery import (
     RecoveryOrder,
     RecoveryReport,
 )
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.membership.manager_process import ManagerProcess
 from swarmpy.worker.membership.recovery import ClusterRecovery

@@ -10,8 +10,8 @@ from contextlib import asynccontextmanager
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.endpoints import Transport
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.task_liveness import (
     FIRST_RETRY_S,
     HOSTS_PER_SECOND,

@@ -5,11 +5,11 @@ import stat
 
 import pytest
 
-from swarmpy.archive.file_tree import TreeEntry, pack_tree
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Mount
 from swarmpy.model.validate.container import check_files
+from swarmpy.util.archive.file_tree import TreeEntry, pack_tree
 from swarmpy.worker.executor.container.mount_points import create_mount_points
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.secrets import store

@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-from swarmpy.archive import tar
+from swarmpy.util.archive import tar
 from swarmpy.worker.executor.container.tree_copy import copy_into
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.store import VolumeStore

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.trees import OnError, remove_tree
+from swarmpy.util.trees import OnError, remove_tree
 from swarmpy.worker.volume import store
 from swarmpy.worker.volume.store import VolumeStore
 from tests.support.clock import FakeClock

@@ -13,11 +13,11 @@ from typing import Any
 
 import pytest
 
-from swarmpy.archive import tar
 from swarmpy.cli.container.copy import CopyEndpoint, copy_files, cp
 from swarmpy.cli.session import Session
 from swarmpy.client.containers import FileStat
 from swarmpy.errors import Code, SwarmError
+from swarmpy.util.archive import tar
 
 
 class FakeContainers:

@@ -8,6 +8,9 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.session import Session
+from swarmpy.compose.configs_secrets import load_data
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
 from swarmpy.deploy.state import list_stack_services
@@ -18,9 +21,6 @@ from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.service_spec import FileReference
-from swarmpy.stack.configs_secrets import load_data
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
 from tests.support.api import expect_error
 from tests.support.deployers import in_stack, service_spec
 from tests.support.store import put

@@ -6,11 +6,13 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.deploy.adoption import adopted_specs
-from swarmpy.deploy.adoption.accepted_work import may_have_served
-from swarmpy.deploy.adoption.local_project import LocalProject
-from swarmpy.deploy.adoption.plan import plan_adoption
-from swarmpy.deploy.adoption.start import FirstStep, check_still_stopped, choose_project, choose_start
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
+from swarmpy.deploy.adopt_compose import adopted_specs
+from swarmpy.deploy.adopt_compose.accepted_work import may_have_served
+from swarmpy.deploy.adopt_compose.local_project import LocalProject
+from swarmpy.deploy.adopt_compose.plan import plan_adoption
+from swarmpy.deploy.adopt_compose.start import FirstStep, check_still_stopped, choose_project, choose_start
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.scheduler.data_locality import start_nodes
 from swarmpy.manager.store.tables import SERVICE_VERSIONS
@@ -21,8 +23,6 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.storage.engines import DATABASE_LABEL
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
 from tests.support.projects import write_files
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import DEPLOY, shop  # noqa: F401  # a fixture
 

@@ -4,12 +4,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from swarmpy.deploy.adoption import adopted_specs
-from swarmpy.deploy.adoption.images import ImageProvider
+from swarmpy.compose.builds import ComposeBuild, StackImage
+from swarmpy.deploy.adopt_compose import adopted_specs
+from swarmpy.deploy.adopt_compose.images import ImageProvider
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.deploys import adoption as model
 from swarmpy.model.spec.swarm_image import SwarmImage, repository
-from swarmpy.stack.builds import ComposeBuild, StackImage
 from tests.unit.swarmpy.cli.stack.test_adoption import container, plan, services
 
 OLD, NEW = (f"sha256:{digit * 64}" for digit in "12")

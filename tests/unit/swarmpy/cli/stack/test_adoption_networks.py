@@ -6,15 +6,15 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.deploy.adoption.peers import NetworkPeers
+from swarmpy.compose.convert import convert
+from swarmpy.compose.docker_addresses import stale_address_warnings
+from swarmpy.compose.files.load import load
+from swarmpy.deploy.adopt_compose.peers import NetworkPeers
 from swarmpy.deploy.request import MigrationOptions
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
 from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
-from swarmpy.stack.convert import convert
-from swarmpy.stack.docker_addresses import stale_address_warnings
-from swarmpy.stack.files.load import load
 from tests.support.projects import write_files
 from tests.unit.swarmpy.cli.stack.test_adoption import container, services
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import shop  # noqa: F401  # a fixture

@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from swarmpy.compose.configs_secrets import SECRET, StackConfigOrSecret
 from swarmpy.deploy.batches import MAX_BYTES, MAX_CALLS, call_for_each
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.secret import SecretSpec
-from swarmpy.stack.configs_secrets import SECRET, StackConfigOrSecret
 
 
 def secrets(names, size_bytes=1):

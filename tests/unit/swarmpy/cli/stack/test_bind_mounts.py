@@ -11,9 +11,10 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster.credentials import connect_as
-from swarmpy.archive.file_tree import unpack_tree
 from swarmpy.cli.main import run
 from swarmpy.cli.session import Session
+from swarmpy.compose.diff.diff import replaces_tasks
+from swarmpy.deploy.packing import uploads
 from swarmpy.docker_json.extension_fields import preserve_extension_fields
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
@@ -33,8 +34,7 @@ from swarmpy.model.states import Availability, Defaults, NodeState, TaskState
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.model.workload.task import Task
 from swarmpy.security.user_tokens import TOKEN_SCHEME
-from swarmpy.shipping import uploads
-from swarmpy.spec_diff.diff import replaces_tasks
+from swarmpy.util.archive.file_tree import unpack_tree
 from tests.support.api import expect_error
 from tests.support.builders import commit_all
 from tests.support.projects import write_files

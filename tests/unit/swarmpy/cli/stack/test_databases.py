@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.cli.session import Session
+from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.deploy.databases import UnsavedDatabases
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.manager.alerts.unsaved_files import unsaved_databases
@@ -16,7 +17,6 @@ from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
-from swarmpy.stack.plan import DeployAction, DeployStep
 from tests.support.store import put
 
 RUNNING = UnsavedFiles("shop_web", "t1", ("/code/db.sqlite3",), ("/code/notes.txt",))

@@ -7,10 +7,10 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.compose.plan import RESTART_TIMEOUT_S
 from swarmpy.model.states import UpdateState
 from swarmpy.model.workload.rollout_status import RolloutStage, RolloutStatus
 from swarmpy.model.workload.service import UpdateStatus
-from swarmpy.stack.plan import RESTART_TIMEOUT_S
 from tests.support.control import by_hand, by_name, pause, roll_back, run_all
 
 DEPENDS_ON = {"depends_on": ["db"]}

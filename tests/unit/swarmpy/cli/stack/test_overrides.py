@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 import yaml
 
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
+from swarmpy.compose.volume_switch import check_no_switch
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.volume import LocalVolume
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
-from swarmpy.stack.volume_switch import check_no_switch
 
 DB = "services: {db: {image: x, volumes: ['data:/data']}}\n"
 BIND = "{driver_opts: {type: none, o: bind, device: /dev-data}}"

@@ -5,6 +5,7 @@ import re
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.errors import precondition
 from swarmpy.manager.store.tables import ADOPTIONS, CLUSTERS, NODES, SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
@@ -14,7 +15,6 @@ from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState
 from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
-from swarmpy.shipping.project_volumes import project_volume_name
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.store import put

@@ -2,8 +2,8 @@
 
 import pytest
 
-from swarmpy.stack.files.misplaced_keys import find_misplaced_keys
-from swarmpy.stack.files.tree import parse
+from swarmpy.compose.files.misplaced_keys import find_misplaced_keys
+from swarmpy.compose.files.tree import parse
 
 ROUTED = """\
 services:

@@ -10,11 +10,11 @@ import pytest
 from swarmpy.cli.console import PromptingConsole, SessionConsole
 from swarmpy.cli.output.board import StatusBoard
 from swarmpy.cli.session import Session
+from swarmpy.compose.configs_secrets import SecretCommand, load_data
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.tree import parse
 from swarmpy.deploy.secret_commands import read_output, run_secret_commands
 from swarmpy.errors import SwarmError
-from swarmpy.stack.configs_secrets import SecretCommand, load_data
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.tree import parse
 
 
 class Terminal(io.StringIO):

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
+from swarmpy.backup.snapshot.format import MAGIC, PREAMBLE, preamble_crc
 from swarmpy.errors import Code, SwarmError
-from swarmpy.snapshot.format import MAGIC, PREAMBLE, preamble_crc
 from tests.support.control import FakeCluster
 from tests.support.golden import CommandResult
 from tests.support.snapshots import encode, write

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy import template
 from swarmpy.cli.output.filters import parse_filters
 from swarmpy.docker_json.events import FILTERS, matches_filters, node_event
 from swarmpy.model.reports.event import NodeEvent
+from swarmpy.util import template
 
 WELL = NodeEvent(
     "container", "health_status: healthy", "box1", attributes={"name": "box", "image": "web:1", "tier": "a"}

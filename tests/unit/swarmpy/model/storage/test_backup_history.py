@@ -5,11 +5,11 @@ from datetime import UTC, datetime
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.backup.restic.snapshots import Snapshot, expired, owner_records
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk, without_other_swarms
 from swarmpy.model.storage.backup_target import TargetCredentials
-from swarmpy.restic.snapshots import Snapshot, expired, owner_records
 
 M = 1 << 20
 

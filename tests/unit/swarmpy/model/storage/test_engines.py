@@ -6,11 +6,11 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
 from swarmpy.model.storage.engines import DATABASE_LABEL, database_base, runs_only_server
 from swarmpy.model.storage.image_volumes import engine_volumes
 from swarmpy.model.workload.update_defaults import has_new_image_for_data, is_database
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.load import load
 
 
 def spec_of(keys):

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.tree import parse
 from swarmpy.model.old_formats import keep_legacy_volumes
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.storage.image_volumes import (
@@ -19,8 +21,6 @@ from swarmpy.model.storage.image_volumes import (
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.template import task_template
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.tree import parse
 
 DATA = "/var/lib/db/data"
 START_FIRST = "update_config: {order: start-first}"

@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.model.workload.placeholders import NAMES, expand
-from swarmpy.template import TooManyStepsError
-from swarmpy.template.scan import placeholder_spans
+from swarmpy.util.template import TooManyStepsError
+from swarmpy.util.template.scan import placeholder_spans
 from tests.support.sampling import min_examples
 
 FIELDS = dict.fromkeys(NAMES, "1")

@@ -13,6 +13,10 @@ from swarmpy.cli.flags.values import FlagValues
 from swarmpy.cli.service.create import create
 from swarmpy.cli.service.flags import CREATE_FLAGS
 from swarmpy.cli.service.spec_builder import build_spec
+from swarmpy.compose.convert import convert
+from swarmpy.compose.diff.diff import diff_specs
+from swarmpy.compose.diff.equivalence import are_equivalent
+from swarmpy.compose.files.tree import parse
 from swarmpy.docker_json.extension_fields import mark_omitted_settings, without_defaults
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import service_document
@@ -21,10 +25,6 @@ from swarmpy.model.states import enum_name
 from swarmpy.model.storage.engines import DATABASE_LABEL, database_base
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
-from swarmpy.spec_diff.diff import diff_specs
-from swarmpy.spec_diff.equivalence import are_equivalent
-from swarmpy.stack.convert import convert
-from swarmpy.stack.files.tree import parse
 
 SAFE, ROLLS_BACK, DOCKER = (
     "rollback start-first start-first",

@@ -16,9 +16,9 @@ from typing import NoReturn
 import msgspec
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.logs.receivers import TLS, LogReceiver
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.logs.sending.connection import connect
 from swarmpy.worker.logs.sending.drivers import LogDrivers

@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from swarmpy.clock import SystemClock
 from swarmpy.model.spec.service_spec import LogDriver
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.sending.loki import loki_encoder

@@ -9,10 +9,10 @@ import socket
 
 import pytest
 
-from swarmpy.addresses import ECHO_PORT
-from swarmpy.aio.cancellation import wait_readable
-from swarmpy.clock import SystemClock
 from swarmpy.model.networking.ping import PathMtu
+from swarmpy.util.addresses import ECHO_PORT
+from swarmpy.util.aio.cancellation import wait_readable
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from tests.support.clock import FakeClock
 

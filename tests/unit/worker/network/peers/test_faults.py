@@ -7,10 +7,10 @@ from typing import cast
 
 from msgspec.structs import replace
 
-from swarmpy.addresses import ECHO_PORT
 from swarmpy.model.networking.endpoints import EndpointsUpdate, ServiceEndpoint, ServicePort, Transport
 from swarmpy.model.networking.mesh import MeshPeer
 from swarmpy.model.networking.ping import OverlayKind, PathMtu, PeerFault
+from swarmpy.util.addresses import ECHO_PORT
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.overlay import OverlayPath

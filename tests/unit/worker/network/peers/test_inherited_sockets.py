@@ -5,7 +5,7 @@ from __future__ import annotations
 import socket
 from contextlib import ExitStack, closing
 
-from swarmpy.clock import SystemClock
+from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.peers.ping import PROBES, _RoundTrips
 
 

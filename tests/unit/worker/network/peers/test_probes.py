@@ -9,7 +9,7 @@ from collections.abc import Iterator
 import pytest
 
 from scripts.cluster.polling import blocking_until
-from swarmpy.addresses import PROBE_PORTS
+from swarmpy.util.addresses import PROBE_PORTS
 from swarmpy.worker.network.peers.probes import PeerProber
 
 

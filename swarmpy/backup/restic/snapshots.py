@@ -1,0 +1,182 @@
+"""The kinds of snapshots in a repository, which of them are backups, and which have expired. Pure.
+
+A backup has the tag `backup`. But restic also saves a snapshot from which files are missing, and an append-only target
+does not let us delete it. A snapshot of files is therefore `provisional`, and counts only if a `confirmation` with the
+same run tag exists. Streams need no confirmation, since restic saves no snapshot of an incomplete stream. Neither do
+the backups of releases up to 0.4.0, which are never provisional. Pause mode first saves a `warm-up`, so that little is
+left to save during the pause:
+
+    tags                          is a backup
+    warm-up, run-1
+    backup, provisional, run-1    yes
+    confirmation, run-1
+    warm-up, run-2
+    backup, provisional, run-2    no: a file could not be read
+
+The swarm's repository also has `bundle` snapshots, with the blobs of swarm images. A bundle has a tag for each of its
+digests, and a name. Each backup that needs the bundle has that name as a tag, and the bundle expires with the last one.
+
+A `record` snapshot is an `OwnerRecord`, with the fields as its tags. It never expires.
+"""
+
+from __future__ import annotations
+
+import enum
+import re
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from swarmpy.model.base import Model
+from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup_history import OwnerRecord
+from swarmpy.util.units import is_whole_number
+
+MIN_KEPT: Final = 3
+"""How many of the newest good backups never expire."""
+RUN_TAG_PREFIX: Final = "run-"
+BUNDLE_TAG_PREFIX: Final = "bundle-"
+DIGEST_TAG_PREFIX: Final = "sha256:"
+_HOSTNAME_TAG: Final = re.compile("hostname=([0-9a-f]{12})")
+
+
+class Tag(enum.StrEnum):
+    BACKUP = "backup"
+    PROVISIONAL = "provisional"
+    CONFIRMATION = "confirmation"
+    WARM_UP = "warm-up"
+    STREAM = "stream"
+    BUNDLE = "bundle"
+    RECORD = "record"
+
+
+class Summary(Model, frozen=True):
+    total_bytes_processed: int = 0
+    snapshot_id: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """A snapshot that holds blobs of swarm images. Its `name` survives `restic repair`, unlike the snapshot's id."""
+
+    name: str
+    point: BackupPoint
+    digests: frozenset[str]
+
+
+class Snapshot(Model, frozen=True):
+    """A snapshot as restic lists it."""
+
+    id: str
+    time: datetime
+    hostname: str = ""
+    tags: tuple[str, ...] = ()
+    summary: Summary = Summary()
+
+    @property
+    def point(self) -> BackupPoint:
+        return BackupPoint(
+            id=self.id,
+            created_at=self.time.timestamp(),
+            size_bytes=self.summary.total_bytes_processed,
+            is_stream=Tag.STREAM in self.tags,
+            node=self.hostname,
+            run=self.run,
+            hostname=next((match[1] for match in map(_HOSTNAME_TAG.fullmatch, self.tags) if match), ""),
+        )
+
+    @property
+    def run(self) -> str:
+        return next((tag for tag in self.tags if tag.startswith(RUN_TAG_PREFIX)), "")
+
+    @property
+    def bundle_names(self) -> set[str]:
+        """For a bundle (a snapshot of image blobs), its own name. For a backup, the names of the bundles it needs."""
+        return {tag for tag in self.tags if tag.startswith(BUNDLE_TAG_PREFIX)}
+
+
+def hostname_tags(hostname: str) -> tuple[str, ...]:
+    """Return the tags that record the hostname of a backup's replica. restic's own host field names the node."""
+    return (f"hostname={hostname}",) if hostname else ()
+
+
+def tagged(snapshots: Sequence[Snapshot], tag: Tag) -> list[Snapshot]:
+    """Return the snapshots with a tag, oldest first."""
+    return sorted((snapshot for snapshot in snapshots if tag in snapshot.tags), key=lambda snapshot: snapshot.time)
+
+
+def complete_backups(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
+    """Return the snapshots that count as backups, oldest first."""
+    confirmed = {snapshot.run for snapshot in tagged(snapshots, Tag.CONFIRMATION)}
+    return [
+        snapshot
+        for snapshot in tagged(snapshots, Tag.BACKUP)
+        if Tag.PROVISIONAL not in snapshot.tags or snapshot.run in confirmed
+    ]
+
+
+def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
+    """Return the ownership records among the snapshots, in order."""
+    records = []
+    for snapshot in snapshots:
+        fields = dict(tag.partition("=")[::2] for tag in snapshot.tags)
+        if Tag.RECORD in fields and is_whole_number(number := fields.get("number", "")):
+            owner, accepted = fields.get("owner", ""), fields.get("accepted", "")
+            records.append(
+                OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=snapshot.point.created_at)
+            )
+    return sorted(records, key=lambda record: (record.number, record.created_at))
+
+
+def expired(
+    snapshots: Sequence[Snapshot],
+    latest: BackupPoint,
+    keep_s: float,
+    shrunk: Collection[str] = (),
+    pinned: Collection[str] = (),
+) -> list[str]:
+    """Return the ids of the snapshots to delete after a backup. Those that users have made themselves are kept.
+
+    Ages count from the latest backup, so no backup expires while new backups fail or have stopped. None expires either
+    if the latest backup has shrunk, that is, become suspiciously small. The newest few backups are always kept;
+    otherwise the first backup after a long outage would delete all the others.
+
+    A backup that no confirmation snapshot marks as complete is still kept for `keep_s`, since a user may have deleted
+    the confirmation.
+
+    Args:
+        shrunk: the ids of the backups that have shrunk. Each expires together with the last good backup before it,
+            because without that backup it would look like a good one.
+        pinned: the ids of the backups that are kept at any age.
+    """
+    if not keep_s:
+        return []
+    groups: list[list[Snapshot]] = []
+    for snapshot in complete_backups(snapshots):
+        if not groups or snapshot.id not in shrunk:
+            groups.append([])
+        groups[-1].append(snapshot)
+    backups, kept_since = tagged(snapshots, Tag.BACKUP), latest.created_at - keep_s
+    recent = (group for group in groups if group[-1].time.timestamp() >= kept_since)
+    kept = {snapshot.id for group in (*recent, *groups[-MIN_KEPT:]) for snapshot in group}
+    kept.update(pinned)
+    candidates = () if latest.shrunk_from_bytes else (backup for backup in backups if backup.id not in kept)
+    old = [candidate.id for candidate in candidates if candidate.time.timestamp() < kept_since]
+    deleted = set(old)
+    needed = {tag for backup in backups if backup.id not in deleted for tag in (backup.run, *backup.bundle_names)}
+    return [
+        *old,
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.WARM_UP)),
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.CONFIRMATION) if snapshot.run not in needed),
+        *(snapshot.id for snapshot in tagged(snapshots, Tag.BUNDLE) if needed.isdisjoint(snapshot.bundle_names)),
+    ]
+
+
+def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
+    """Return the ids of the snapshots to delete after a backup run has failed.
+
+    The newest warm-up snapshot, which is taken before tasks are paused, is kept because it speeds up the next run.
+    """
+    unfinished = (snapshot for snapshot in snapshots if snapshot.run == run and Tag.WARM_UP not in snapshot.tags)
+    return [snapshot.id for snapshot in (*unfinished, *tagged(snapshots, Tag.WARM_UP)[:-1])]

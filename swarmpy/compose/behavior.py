@@ -1,0 +1,173 @@
+"""A table row for each service: what it keeps, what happens if its node fails, and how it is updated. Pure.
+
+This module only reports. Each cell comes from the code that makes the actual decision. The manual lists the Compose
+keys that change each behavior.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from swarmpy.compose.pull_policy import PullPolicy, keeps_digest
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.shared_volumes import can_run_on, shareable_mounts, sharing_services
+from swarmpy.model.spec.payloads import writable_archives
+from swarmpy.model.spec.service_spec import IMAGE_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.swarm_image import is_swarm_image
+from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.image_volumes import can_keep_volumes, unnamed_data_paths
+from swarmpy.model.storage.mounts import (
+    is_per_task,
+    is_system_path,
+    local_mounts,
+    normalize_path,
+    normalize_source,
+    writable_mounts,
+)
+from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.workload.absence import JOB_WAIT_S
+from swarmpy.model.workload.service import Service
+
+HEADINGS: Final = ("SERVICE", "KEEPS", "IF ITS NODE FAILS", "UPDATES")
+_UNKNOWN_VOLUMES: Final = "any VOLUME of its image"
+_WAITS: Final = "waits for it"
+_ON_FAILURE: Final = {FailureAction.PAUSE: "pauses on a failure", FailureAction.CONTINUE: "continues on a failure"}
+
+
+class ServiceBehavior(NamedTuple):
+    """A table row that describes a service: the data it keeps, its failover, and how it is updated."""
+
+    name: str
+    data: str
+    failover: str
+    update: str
+
+    def as_document(self) -> dict[str, str]:
+        return {"Name": self.name, "Data": self.data, "Failover": self.failover, "Update": self.update}
+
+
+class StackDirectories(NamedTuple):
+    """The bind mount sources that are directories on the nodes' own disks, and those that keep services together."""
+
+    local: Collection[str] = ()
+    shared: Collection[str] = ()
+
+
+def describe_service(
+    service: Service,
+    stack: Sequence[Service],
+    nodes: Collection[Node],
+    pull_policy: PullPolicy,
+    declared: Collection[str] | None,
+    directories: StackDirectories,
+) -> ServiceBehavior:
+    """Describe how a service keeps its data, fails over and is updated. The service need not be deployed yet.
+
+    Args:
+        stack: all services of its stack, including this one.
+        declared: the `VOLUME` paths of its image; None if they are unknown.
+    """
+    data, update = "; ".join(_data(service, declared)), "; ".join(_update(service, pull_policy))
+    return ServiceBehavior(service.name, data, _failover(service, stack, nodes, directories), update)
+
+
+def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
+    spec = service.effective_spec
+    kept = sorted({normalize_path(mount.target) for mount in _lasting_mounts(spec)})
+    lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task) if not is_system_path(mount.source)}
+    lost.update(writable_archives(spec.task.container))
+    unknown = [_UNKNOWN_VOLUMES] if declared is None else []
+    if can_keep_volumes(service.spec):
+        kept, unknown = kept + unknown, []
+    else:
+        lost.update(unnamed_data_paths(service.spec.task, declared or ()))
+    yield ", ".join(kept) or "nothing"
+    if paths := sorted(lost.difference(kept)) + unknown:
+        yield f"loses writes to {', '.join(paths)}"
+
+
+def _lasting_mounts(spec: ServiceSpec) -> list[Mount]:
+    """Return the writable mounts whose files are kept when a task is replaced."""
+    mounts = (
+        mount for mount in writable_mounts(spec.task) if not is_per_task(mount) and not is_system_path(mount.source)
+    )
+    return [mount for mount in mounts if mount.driver_options.get("type") != "tmpfs"]
+
+
+def _failover(
+    service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
+) -> str:
+    spec = service.effective_spec
+    groups = sharing_services([other.spec for other in stack], directories.shared)
+    group = next((group for group in groups if service.spec in group.specs), None)
+    members = [service] if group is None else [other for other in stack if other.spec in group.specs]
+    if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
+        return f"{_WAITS} (no other node{' fits' if len(nodes) > 1 else ''})"
+    if spec.mode.kind.is_global:
+        return "still runs on the others"
+    shared = () if group is None else group.volumes
+    writers = [member for member in members if _writes_to(member.spec, shared)]
+    if any(
+        _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
+    ):
+        own = [volume for volume in shared if volume in shareable_mounts(spec.task, shared)]
+        return f"{_WAITS} (shares {', '.join(own)})" if own else _WAITS
+    moves = f"moves{_describe_moved_data(spec, directories.local, is_shared=bool(writers))}"
+    if spec.at_most_one:
+        return f"{moves} once the node is known to be off"
+    return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
+
+
+def _describe_moved_data(spec: ServiceSpec, directories: Collection[str], *, is_shared: bool) -> str:
+    """Describe what happens to a task's data when the task moves. For a volume plugin, that depends on the plugin."""
+    mounts, local = _lasting_mounts(spec), local_mounts(spec.task)
+    paths = [
+        mount for mount in mounts if mount.type is MountType.BIND and normalize_source(mount.source) not in directories
+    ]
+    if is_shared or any(mount in local and mount not in paths for mount in mounts):
+        return " without its local data"
+    if paths:
+        return f" and uses the new node's {paths[0].source}"
+    if any(mount.driver not in ("", LOCAL) for mount in mounts):
+        return " with what its plugin provides there"
+    return " with its data" if mounts else ""
+
+
+def _waits(service: Service, directories: Collection[str]) -> bool:
+    return any(service.waits_for(mount, directories) for mount in local_mounts(service.effective_spec.task))
+
+
+def _writes_to(spec: ServiceSpec, volumes: Collection[str]) -> bool:
+    return any(normalize_source(mount.source) in volumes for mount in writable_mounts(spec.task))
+
+
+def _may_leave(spec: ServiceSpec) -> bool:
+    return spec.task.placement.volume_affinity is VolumeAffinity.PREFER and not spec.mode.kind.is_job
+
+
+def _update(service: Service, pull_policy: PullPolicy) -> Iterator[str]:
+    spec = service.effective_spec
+    if spec.mode.kind.is_job:
+        yield "with a new run" if spec.mode.schedule is None else "at its next run"
+    else:
+        yield _describe_order(spec)
+        if spec.update.failure_action in _ON_FAILURE:
+            yield _ON_FAILURE[spec.update.failure_action]
+    image = spec.task.container.image
+    tag = spec.labels.get(IMAGE_LABEL, "")
+    if tag and "@" not in tag and not is_swarm_image(image):
+        has_data = bool(writable_mounts(spec.task))
+        if keeps_digest(tag, pull_policy, has_data=has_data):
+            yield "the image stays until you ask"
+
+
+def _describe_order(spec: ServiceSpec) -> str:
+    if spec.release.has_canary:
+        return "with canaries first"
+    if spec.update.order is UpdateOrder.START_FIRST:
+        return "without a stop"
+    if spec.mode.kind.is_global:
+        return "with a short stop on each node"
+    is_rolling = 0 < spec.update.parallelism < spec.mode.replicas
+    return "with a short stop of each replica" if is_rolling else "with a short stop"

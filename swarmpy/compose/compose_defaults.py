@@ -1,0 +1,97 @@
+"""Rules that follow `docker compose up` rather than Docker Swarm. No I/O.
+
+A service that is already deployed keeps its behavior, so that these rules break no running stack.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable
+
+import msgspec
+
+from swarmpy.compose.diagnostics import StackDiagnostics
+from swarmpy.compose.files.tree import YamlNode
+from swarmpy.compose.order import StackService
+from swarmpy.compose.service.container import child_mapping
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.states import RestartCondition, Runtime
+from swarmpy.model.workload.run_once import looks_like_default, with_restart_condition
+
+
+def with_restart_default(service: StackService, deployed: ServiceSpec | None) -> ServiceSpec:
+    """Return the spec with the restart condition `on-failure` if the service may be meant to run once.
+
+    Compose runs a service without a `restart` key once, whereas Docker Swarm's default would repeat a command such as a
+    migration forever. A failed task is still restarted, because its database may not have been ready yet. A task that
+    turns out to be a server is restarted too: see `swarmpy.model.workload.run_once`.
+
+    A job that others await gets the condition `none` instead, since the deploy starts it once its dependencies are up.
+    """
+    spec, condition = service.spec, RestartCondition.ON_FAILURE
+    if service.is_awaited and spec.mode.is_one_off:
+        has_policy = "restart_policy" in child_mapping(_keys(service), "deploy")
+        return spec if has_policy else with_restart_condition(spec, RestartCondition.NONE)
+    if spec.omitted is not None and looks_like_default(spec):
+        return msgspec.structs.replace(spec, omitted=msgspec.structs.replace(spec.omitted, has_restart_policy=True))
+    if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
+        return spec
+    return with_restart_condition(spec, condition)
+
+
+def _may_run_once(service: StackService) -> bool:
+    """Return whether a service may be a one-off command, such as a migration.
+
+    Such a service has no restart policy, ports or health check, and no setting that is meant for a swarm.
+    """
+    keys = _keys(service)  # a `restart` key has already been rewritten as `deploy.restart_policy`
+    return (
+        service.spec.task.runtime is Runtime.CONTAINER
+        and not service.spec.endpoint.ports
+        and keys.keys().isdisjoint(("healthcheck", "x-swarmpy"))
+        and child_mapping(keys, "deploy").keys() <= {"resources"}
+    )
+
+
+def reject_essential_keys(
+    services: Collection[StackService], deployed: Collection[str], found: StackDiagnostics
+) -> None:
+    """Record an error for each key of a new service that the stack relies on, but that a swarm would ignore.
+
+    Args:
+        deployed: the names of the services that exist.
+    """
+    for service in (service for service in services if service.spec.name not in deployed):
+        keys, path = _keys(service), f"services.{service.short}"
+        mode = keys.get("network_mode")
+        if mode is not None and isinstance(mode.value, str) and (other := mode.value.partition(":")[2]):
+            message = (
+                f"services cannot share a network namespace: remove it, and connect to {other} and {service.short} by "
+                f"name instead of localhost; if all traffic must pass through {other}, run both in one container"
+            )
+            found.error(mode, f"{path}.network_mode", message)
+        for network, node in _fixed_addresses(keys):
+            if users := [service.short for service in services if _mentions(service.spec, str(node.value))]:
+                message = (
+                    f"each task is assigned its own address: remove it, and replace {node.value} with {service.short} "
+                    f"in the settings of {users[0]}"
+                )
+                found.error(node, f"{path}.networks.{network}.ipv4_address", message)
+
+
+def _fixed_addresses(keys: dict[str, YamlNode]) -> Iterable[tuple[str, YamlNode]]:
+    networks = keys["networks"].value if "networks" in keys else None
+    for name, options in networks.items() if isinstance(networks, dict) else ():
+        if (node := options.mapping.get("ipv4_address")) is not None and node.value:
+            yield name, node
+
+
+def _mentions(spec: ServiceSpec, address: str) -> bool:
+    container = spec.task.container
+    settings = " ".join((*container.command, *container.args, *container.env, *container.hosts, *container.dns))
+    return address in re.findall(r"[\d.]+", settings)
+
+
+def _keys(service: StackService) -> dict[str, YamlNode]:
+    assert service.node is not None, "everything in a converted stack has its node"
+    return service.node.mapping

@@ -1,0 +1,108 @@
+"""Checks for a deploy that renames a service, so that a new service replaces a deployed one. No I/O.
+
+The managers check the problems that a single spec reveals: see `manager/api/rename_checks.py`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import replace
+
+from swarmpy.compose.diagnostics import StackDiagnostic
+from swarmpy.compose.order import StackService
+from swarmpy.compose.refusals import locate
+from swarmpy.errors import Problem
+from swarmpy.model.deploys import renames
+from swarmpy.model.deploys.replaced_mounts import keeping_edit, replaced_mounts
+from swarmpy.model.old_formats import legacy_volumes
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.states import MountType
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mounts import node_directory
+
+
+def check_renames(
+    chosen: Sequence[StackService],
+    declared: Collection[ServiceSpec],
+    deployed: Collection[ServiceSpec],
+    *,
+    prune: bool,
+    empty_directories: Collection[str] = (),
+) -> Iterator[StackDiagnostic]:
+    """Yield an error or a warning for each renamed service that would run beside the old service, or lack its data.
+
+    Args:
+        chosen: the services to deploy.
+        declared: all services of the files.
+        empty_directories: the paths in which no node has files.
+    """
+    declared_names, deployed_names = {spec.name for spec in declared}, {spec.name for spec in deployed}
+    leftovers = [spec for spec in deployed if spec.name not in declared_names]
+    # Several files can each deploy part of one stack, so a deployed service that this file lacks may come from another
+    # file. Assume that it came from this file only with `prune`, or if this file declares some other deployed service.
+    is_same_file = prune or not declared_names.isdisjoint(deployed_names)
+    added = [spec for spec in declared if spec.name not in deployed_names]  # any of these may be the renamed service
+    for service in (service for service in chosen if service.spec.name not in deployed_names):
+        for old in leftovers:
+            if not prune and renames.may_be_second_copy(old, service.spec):
+                found = locate(service, [Problem("task.container.image", _second_copy(old))])
+                yield from (replace(diagnostic, is_remark=not is_same_file) for diagnostic in found)
+            for mount in () if prune else renames.contested_mounts(old, service.spec):
+                is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
+                if is_rename or mount.type is MountType.VOLUME:
+                    yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
+            for mount in _replaced_data(old, service.spec, empty_directories):
+                if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
+                    yield from _located(service, _empty_start(old, mount), is_remark=not is_same_file)
+
+
+def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collection[str]) -> Iterator[Mount]:
+    """Yield the volumes and directories of `old` in whose place `new`, with the same image, would have new storage."""
+    if not renames.has_same_image(old, new) or new.mode.kind.is_job:
+        return
+    # The new service gets image volumes of its own.
+    for mount, storage in replaced_mounts(old, with_image_volumes(new, legacy_volumes(old))):
+        directory = "" if storage.mount is None else node_directory(storage.mount)
+        if not directory or (directory in empty_directories and directory != node_directory(mount)):
+            yield mount
+
+
+def _has_source(spec: ServiceSpec, mount: Mount) -> bool:
+    return not renames.is_per_service(mount) and any(
+        other.source == mount.source for other in spec.task.container.mounts
+    )
+
+
+def _second_copy(old: ServiceSpec) -> str:
+    return (
+        f"service {old.name} has the same image and may run at most one task, but stays deployed although the file no "
+        "longer has it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep "
+        "both in the file"
+    )
+
+
+def _two_writers(old: ServiceSpec, mount: Mount) -> str:
+    return (
+        f"service {old.name} also writes to {_describe(mount)}, and stays deployed although the file no longer has "
+        "it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep both in "
+        "the file"
+    )
+
+
+def _empty_start(old: ServiceSpec, mount: Mount) -> str:
+    return (
+        f"{mount.target} would start empty, while service {old.name} has its data in {_describe(mount)}: if that "
+        f"service was renamed, {keeping_edit(old.labels[STACK_LABEL], mount)}, and deploy with --prune; to start "
+        f"empty, run `swarmpy service rm {old.name}` first"
+    )
+
+
+def _describe(mount: Mount) -> str:
+    return f"{'volume' if mount.type is MountType.VOLUME else 'directory'} {mount.source}"
+
+
+def _located(service: StackService, message: str, *, is_remark: bool) -> Iterator[StackDiagnostic]:
+    return (
+        replace(diagnostic, is_remark=is_remark)
+        for diagnostic in locate(service, [Problem("task.container.mounts", message)])
+    )

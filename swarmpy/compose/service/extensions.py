@@ -1,0 +1,175 @@
+"""The keys under a Compose service's `x-swarmpy`: `update`, `before_update`, `autoscaling`, `backup`, `routes`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import Final
+
+from swarmpy.compose import values
+from swarmpy.compose.configs_secrets import StackConfigOrSecret
+from swarmpy.compose.diagnostics import StackDiagnostics, attribute_errors_to, did_you_mean
+from swarmpy.compose.files.tree import YamlNode
+from swarmpy.compose.key_paths import node_at
+from swarmpy.compose.service.container import child_mapping, replace_fields
+from swarmpy.errors import invalid
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.spec.autoscaling import AutoscalingPolicy
+from swarmpy.model.spec.backup_policy import BackupPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.route_claims import RouteClaims
+from swarmpy.parsing import backup, routes
+from swarmpy.parsing.autoscaling import SETTINGS as AUTOSCALING_SETTINGS
+from swarmpy.parsing.autoscaling import PolicyFields
+from swarmpy.parsing.rollout import SETTINGS as ROLLOUT_SETTINGS
+from swarmpy.parsing.rollout import RolloutFields
+
+_USE_A_JOB: Final = "make the step a service, and depend on it with `condition: service_completed_successfully`"
+
+
+def parse_rollout_policy(
+    keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> RolloutPolicy:
+    """Parse a service's rollout policy. Record the Compose key of its before-update hook in `source_keys`."""
+    update = child_mapping(child_mapping(keys, "x-swarmpy"), "update")
+    fields: RolloutFields = {}
+    for name, parse in ROLLOUT_SETTINGS.items():
+        fields |= (
+            diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_rollout_setting, parse)) or {}
+        )
+    if diagnostics.has_error_at(f"{path}.x-swarmpy.update"):
+        fields = {}  # otherwise settings that depend on the invalid one would cause further errors
+    return RolloutPolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
+
+
+def _parse_rollout_setting(parse: Callable[[str], RolloutFields], node: YamlNode) -> RolloutFields:
+    return parse(values.text(node))
+
+
+def _parse_hook(
+    keys: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> UpdateHook | None:
+    """Parse `x-swarmpy.before_update`, or its equivalents: Uncloud's `x-pre_deploy` and Compose's `pre_start`."""
+    own, other = child_mapping(child_mapping(keys, "x-swarmpy"), "before_update"), child_mapping(keys, "x-pre_deploy")
+    if own and other:
+        diagnostics.error(
+            keys["x-pre_deploy"], f"{path}.x-pre_deploy", "x-swarmpy.before_update is set too: remove one"
+        )
+    step = diagnostics.read(keys, "pre_start", path, _only_step)
+    if not own and not other:
+        return _parse_pre_start(step, path, source_keys, diagnostics) if step else None
+    key = source_keys["release.before_update"] = "x-swarmpy.before_update" if own else "x-pre_deploy"
+    if step:
+        diagnostics.error(keys["pre_start"], f"{path}.pre_start", f"repeats {key}: remove one")
+    source_keys["release.before_update.timeout_s"] = f"{key}.timeout"
+    return replace_fields(
+        UpdateHook(),
+        command=diagnostics.read(own or other, "command", f"{path}.{key}", values.command),
+        timeout_s=diagnostics.read(own or other, "timeout", f"{path}.{key}", values.duration_s),
+    )
+
+
+def _only_step(node: YamlNode) -> dict[str, YamlNode] | None:
+    steps = node.items
+    if not all(isinstance(step.value, dict) and step.value for step in steps):
+        raise invalid("must be a list of steps, such as `- command: ./migrate`")
+    if len(steps) > 1:
+        raise invalid(f"only one step is supported: join the commands with `sh -c`, or {_USE_A_JOB}")
+    return steps[0].mapping if steps else None
+
+
+def _parse_pre_start(
+    step: dict[str, YamlNode], path: str, source_keys: dict[str, str], diagnostics: StackDiagnostics
+) -> UpdateHook:
+    key = source_keys["release.before_update"] = "pre_start[0]"
+    path = f"{path}.{key}"
+    for name, node in step.items():
+        is_off = name == "per_replica" and not diagnostics.read(step, name, path, values.boolean)
+        if name != "command" and not name.startswith("x-") and not is_off:
+            message = (
+                f"is not supported: the command runs once, with the service's settings; remove it, or {_USE_A_JOB}"
+            )
+            diagnostics.error(node, f"{path}.{name}", message)
+    return replace_fields(UpdateHook(), command=diagnostics.read(step, "command", path, values.command))
+
+
+def parse_autoscaling(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> AutoscalingPolicy | None:
+    """Parse a service's autoscaling policy; None if it has none or a setting is invalid."""
+    given, path = child_mapping(child_mapping(keys, "x-swarmpy"), "autoscaling"), f"{path}.x-swarmpy.autoscaling"
+    fields: PolicyFields = {}
+    for name, parse in AUTOSCALING_SETTINGS.items():
+        fields |= diagnostics.read(given, name, path, partial(_parse_setting, parse)) or {}
+    policy = AutoscalingPolicy(**fields)
+    return None if policy == AutoscalingPolicy() or diagnostics.has_error_at(path) else policy
+
+
+def parse_backup(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnostics) -> BackupPolicy | None:
+    """Parse a service's backup policy; None if it has none or a setting is invalid. `backup: {}` has the defaults."""
+    extension, path = child_mapping(keys, "x-swarmpy"), f"{path}.x-swarmpy.backup"
+    if "backup" not in extension:
+        return None
+    given = child_mapping(extension, "backup")
+    fields: backup.PolicyFields = {}
+    for name, parse in backup.SETTINGS.items():
+        fields |= diagnostics.read(given, name, path, partial(_parse_setting, parse)) or {}
+    for name, field in backup.COMMANDS.items():
+        fields[field] = diagnostics.read(given, name, path, values.command) or ()
+    if diagnostics.has_error_at(path) or backup.turns_backups_off(fields):
+        return None
+    return backup.with_settings(BackupPolicy(), fields)
+
+
+def _parse_setting(parse: Callable[[str], PolicyFields], node: YamlNode) -> PolicyFields:
+    return parse(values.text(node))
+
+
+def parse_routes(
+    extension: dict[str, YamlNode], path: str, secrets: Mapping[str, StackConfigOrSecret], diagnostics: StackDiagnostics
+) -> tuple[RouteSpec, ...]:
+    """Parse the routes in a service's `x-swarmpy`. `secrets` are the stack's, by their names in the file."""
+    found = diagnostics.read_each(extension, "routes", f"{path}.x-swarmpy", partial(_parse_route, secrets=secrets))
+    return routes.merge_routes((), [fields for _, fields in found])
+
+
+def check_route_conflicts(
+    specs: Mapping[str, ServiceSpec], services: Mapping[str, YamlNode], diagnostics: StackDiagnostics
+) -> None:
+    """Report conflicts between the routes of two services, which would otherwise fail partway through a deploy."""
+    claims = RouteClaims()
+    for name, spec in specs.items():
+        for conflict in filter(None, map(claims.conflict, spec.routes)):
+            key = "x-swarmpy.routes"
+            diagnostics.error(node_at(services[name], key), f"services.{name}.{key}", conflict)
+        claims.add(f"service {name}", spec.routes)
+
+
+def _parse_route(node: YamlNode, secrets: Mapping[str, StackConfigOrSecret]) -> routes.RouteFields:
+    fields = (
+        _parse_route_mapping(node.mapping) if isinstance(node.value, dict) else routes.parse_route(values.text(node))
+    )
+    for field in ("allow", "basic_auth"):
+        if field in fields and not fields[field]:  # an unset variable must not open the route to everyone
+            raise invalid(f"{field} is empty: give it a value, or remove it")
+    for field in ("tls_secret", "basic_auth"):
+        if short := fields.get(field):
+            if short not in secrets:
+                hint = did_you_mean(short, secrets)
+                raise invalid(f'the secret "{short}" is not declared: add it to the top-level secrets{hint}')
+            fields[field] = secrets[short].name
+    return fields
+
+
+def _parse_route_mapping(keys: Mapping[str, YamlNode]) -> routes.RouteFields:
+    if not {"host", "port"} <= keys.keys():
+        raise invalid("a route needs a host and a port")
+    fields: routes.RouteFields = {
+        "host": routes.normalize_host(values.text(keys["host"])),
+        "path": routes.normalize_path(values.text(keys["path"])) if "path" in keys else "/",
+        "port": values.integer()(keys["port"]),
+    }
+    for name in routes.OPTION_NAMES:
+        if (node := keys.get(name.replace("-", "_"))) is not None:
+            with attribute_errors_to(node):
+                fields |= routes.parse_option(name, values.one_or_more(node))
+    return fields

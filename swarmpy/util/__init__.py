@@ -1,0 +1,1 @@
+"""Utilities that know nothing of swarms: asyncio helpers, tar files, templates, clocks, files, logging and units."""

@@ -1,0 +1,341 @@
+"""Packing and unpacking of tar archives, hardened against malicious input.
+
+Unpacking does not follow symlinks, whether they come from this archive or an earlier one, and rejects paths that escape
+the target. Owners are numeric only. User and group names are never looked up, so this code can run where the account
+database (and the modules that read it) is untrusted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import io
+import itertools
+import os
+import posixpath
+import stat
+import tarfile
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+from typing import IO, Final, cast
+
+from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.util.trees import iter_names, remove_tree
+from swarmpy.util.units import human_bytes
+
+MAX_HEADER_BYTES: Final = 1 << 20
+_CHUNK_BYTES: Final = 1024 * 1024
+_CREATE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+
+
+def refers_to_directory_contents(path: str) -> bool:
+    """Return whether a `cp` source means the contents of a directory, as `.`, `dir/.` and `dir/./` do."""
+    return path.rstrip("/").rpartition("/")[2] == "."
+
+
+def archive_name(path: str) -> str:
+    """Return the name that `path` gets in an archive.
+
+    Clients rename entries based on the last component of the path they requested. If that component is `.`, the name
+    must be `.` too, or the client would extract the files beside its destination directory instead of into it. The root
+    directory is named `/`, so its entries start with a slash.
+    """
+    return "." if refers_to_directory_contents(path) else posixpath.basename(posixpath.normpath(f"/{path}")) or "/"
+
+
+def pack(path: Path, name: str, out: IO[bytes]) -> None:
+    """Write a file or directory tree to `out` as a tar archive whose top entry is `name`.
+
+    An empty `name` omits the directory itself and makes entry names relative to it. Sockets are skipped, and so are
+    files that disappear during packing.
+
+    Raises:
+        OSError: `path` does not exist, or a file cannot be read.
+    """
+    seen: dict[tuple[int, int], str] = {}
+    stack: list[tuple[Path, str, Iterator[str]]] = [(path, name, iter([""]))]  # directories and their remaining names
+    with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
+        while stack:
+            directory, prefix, names = stack[-1]
+            if (child_name := next(names, None)) is None:
+                stack.pop()
+                continue
+            entry, entry_name = directory / child_name, posixpath.join(prefix, child_name) if child_name else prefix
+            try:  # errors can be skipped only before the entry is written; later ones would corrupt the archive
+                status = entry.lstat()
+                if stat.S_ISSOCK(status.st_mode):
+                    continue
+                info = build_tar_info(entry, entry_name, status)
+                data = open(entry, "rb", opener=_open_without_following) if info.isreg() else None  # noqa: SIM115 (closed below)
+            except (FileNotFoundError, NotADirectoryError):
+                if not child_name:
+                    raise
+                continue
+            if info.isdir():
+                stack.append((entry, entry_name, _names_if_present(entry)))
+            with data or contextlib.nullcontext():
+                if entry_name:
+                    _add_entry(archive, info, data, seen)
+                    clear_member_cache(archive)
+
+
+def _names_if_present(directory: Path) -> Iterator[str]:
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+        yield from iter_names(directory)
+
+
+def clear_member_cache(archive: tarfile.TarFile) -> None:
+    """Clear tarfile's cache of processed entries, which could grow to millions."""
+    archive.members.clear()  # type: ignore[attr-defined]  # missing from the type stubs
+
+
+def _open_without_following(path: str, _flags: int) -> int:
+    """Open a file for reading without following a symlink or blocking on a FIFO that has replaced it."""
+    return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+
+
+def _add_entry(
+    archive: tarfile.TarFile, info: tarfile.TarInfo, data: IO[bytes] | None, seen: dict[tuple[int, int], str]
+) -> None:
+    """Write one entry. `seen` maps each hard-linked inode to its first name in the archive."""
+    if data is None:
+        archive.addfile(info)
+        return
+    status = os.fstat(data.fileno())
+    first = seen.setdefault((status.st_dev, status.st_ino), info.name) if status.st_nlink > 1 else info.name
+    if first != info.name:
+        info.type, info.linkname = tarfile.LNKTYPE, first
+        archive.addfile(info)
+        return
+    info.size = status.st_size
+    archive.addfile(info, _FixedSizeReader(data, info.size))
+
+
+def build_tar_info(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
+    """Return the tar header for a file, named `name`. The caller must set the size of a regular file."""
+    info = tarfile.TarInfo(name)
+    mode = status.st_mode
+    info.mode, info.mtime = stat.S_IMODE(mode), int(status.st_mtime)
+    info.uid, info.gid = status.st_uid, status.st_gid
+    if stat.S_ISDIR(mode):
+        info.type = tarfile.DIRTYPE
+    elif stat.S_ISLNK(mode):
+        info.type, info.linkname = tarfile.SYMTYPE, str(path.readlink())
+    elif stat.S_ISFIFO(mode):
+        info.type = tarfile.FIFOTYPE
+    elif stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
+        info.type = tarfile.CHRTYPE if stat.S_ISCHR(mode) else tarfile.BLKTYPE
+        info.devmajor, info.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
+    return info
+
+
+class _FixedSizeReader:
+    """A reader that yields exactly the declared size: it truncates a file that grows and zero-pads one that shrinks."""
+
+    def __init__(self, file: IO[bytes], size: int) -> None:
+        self._file = file
+        self._remaining_bytes = size
+
+    def read(self, size: int = -1) -> bytes:
+        wanted = self._remaining_bytes if size < 0 else min(size, self._remaining_bytes)
+        data = self._file.read(wanted)
+        data += bytes(wanted - len(data))
+        self._remaining_bytes -= len(data)
+        return data
+
+
+class UntrustedTar(tarfile.TarFile):
+    """A tar reader for untrusted archives that limits header size; plain tarfile loads headers of any size.
+
+    `header_bytes` counts the header bytes read so far. Reading raises SwarmError (INVALID_ARGUMENT) if the headers of
+    one entry exceed MAX_HEADER_BYTES.
+    """
+
+    header_bytes = 0
+
+    def next(self) -> tarfile.TarInfo | None:
+        source_file = self.fileobj
+        headers = _HeaderLimitReader(cast(IO[bytes], source_file))
+        self.fileobj = headers
+        try:
+            return super().next()
+        except (ValueError, RecursionError) as error:  # malformed numbers, or endlessly chained headers
+            raise tarfile.ReadError(str(error)) from error
+        finally:
+            self.fileobj = source_file
+            self.header_bytes += headers.read_bytes
+
+
+class _HeaderLimitReader(io.RawIOBase):
+    """A file wrapper that limits how many bytes can be read for the headers of one entry."""
+
+    def __init__(self, source_file: IO[bytes]) -> None:
+        self._file = source_file
+        self.read_bytes = 0
+
+    def read(self, size: int = -1) -> bytes:
+        self.read_bytes += size
+        if self.read_bytes > MAX_HEADER_BYTES:
+            raise invalid(f"the archive has an entry whose headers exceed {human_bytes(MAX_HEADER_BYTES)}")
+        return self._file.read(size)
+
+    def tell(self) -> int:
+        return self._file.tell()
+
+    def seek(self, offset: int, _whence: int = os.SEEK_SET) -> int:
+        self._file.seek(offset)
+        return offset
+
+
+def unpack(
+    source: IO[bytes],
+    target: Path,
+    *,
+    rename: str = "",
+    owners: bool = False,
+    links: bool = False,
+    replace: bool = False,
+    owner: tuple[int, int] | None = None,
+) -> None:
+    """Extract an archive into the directory `target`, overwriting existing files.
+
+    Args:
+        rename: replaces the first path component of every entry; empty keeps it.
+        owners: whether to preserve owners and set-id bits; otherwise files belong to the current user.
+        links: whether to follow symlinks in parent directories; safe only if this process sees nothing but files of the
+            target's owner.
+        replace: whether a file may replace a directory tree, and a directory may replace a file.
+        owner: with `owners`, a uid and gid that override those of all entries.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT, the input is not an archive, a path escapes the target, or a directory would
+            replace a file or symlink; NOT_SUPPORTED, an entry is a device.
+        OSError: a file cannot be written.
+    """
+    extractor = _Extractor(target, rename, owners=owners, links=links, replace=replace)
+    try:
+        with UntrustedTar.open(fileobj=source, mode="r|") as archive:
+            for info in archive:
+                info.uid, info.gid = owner or (info.uid, info.gid)
+                extractor.extract(archive, info)
+                clear_member_cache(archive)
+    except tarfile.TarError as error:
+        raise invalid(f"the input is not a tar archive, or is truncated: {error}") from error
+    extractor.finish()
+
+
+class _Extractor:
+    """The state of one extraction into a directory."""
+
+    def __init__(self, target: Path, rename: str, *, owners: bool, links: bool, replace: bool) -> None:
+        self._target = target
+        self._rename = rename
+        self._owners = owners
+        self._links = links
+        self._replace = replace
+        self._checked_directories = {target, *target.parents}
+        self._directories: list[tuple[Path, tarfile.TarInfo]] = []
+
+    def extract(self, archive: tarfile.TarFile, info: tarfile.TarInfo) -> None:
+        destination = self._destination_path(info.name)
+        if destination is None:
+            return
+        if info.isdir():
+            self._ensure_directory(destination.parent)
+            if self._replace and (destination.is_symlink() or not destination.is_dir()):
+                self._remove_existing(destination)
+            elif destination.is_symlink():
+                raise _path_conflict_error(destination, "link")
+            self._ensure_directory(destination)
+            self._directories.append((destination, info))
+            return
+        if info.ischr() or info.isblk():
+            raise SwarmError(
+                Code.NOT_SUPPORTED, f"the archive's entry {info.name!r} is a device, which cannot be copied"
+            )
+        self._ensure_directory(destination.parent)
+        self._remove_existing(destination)
+        if info.issym():
+            destination.symlink_to(info.linkname)
+            if self._owners:
+                os.chown(destination, info.uid, info.gid, follow_symlinks=False)
+        elif info.islnk():
+            self._create_hard_link(destination, info.linkname)
+        else:
+            _write_file(archive, info, destination)
+            self._apply_metadata(destination, info)
+
+    def finish(self) -> None:
+        """Set the directories' modes and times. This comes last because extracting files would change them again."""
+        for destination, info in reversed(self._directories):
+            self._apply_metadata(destination, info)
+
+    def _destination_path(self, name: str) -> Path | None:
+        """Return the destination path of an entry, or None for the target directory itself."""
+        parts = [part for part in PurePosixPath(name).parts if part not in ("/", ".")]
+        if ".." in parts:
+            raise invalid(f"the archive's entry {name!r} escapes the target directory")
+        if self._rename and parts:
+            parts[0] = self._rename
+        return self._target.joinpath(*parts) if parts else None
+
+    def _ensure_directory(self, directory: Path) -> None:
+        """Create a directory and its parents if they are missing.
+
+        Checked directories are cached until `_remove_existing` removes them.
+        """
+        if directory in self._checked_directories:
+            return
+        for destination in itertools.chain(reversed(directory.parents), (directory,)):
+            if destination in self._checked_directories:
+                continue
+            with contextlib.suppress(FileExistsError):
+                destination.mkdir()
+            mode = destination.stat(follow_symlinks=self._links).st_mode
+            if not stat.S_ISDIR(mode):
+                raise _path_conflict_error(destination, "link" if stat.S_ISLNK(mode) else "file")
+            self._checked_directories.add(destination)
+
+    def _remove_existing(self, destination: Path) -> None:
+        """Remove whatever exists at `destination`.
+
+        A directory is kept unless `replace` is set. The caller then gets an error when it creates the file.
+        """
+        try:
+            destination.unlink()
+        except IsADirectoryError:
+            if not self._replace:
+                return
+            remove_tree(destination)
+        except (FileNotFoundError, PermissionError):
+            return
+        if destination in self._checked_directories:
+            self._checked_directories = {
+                path for path in self._checked_directories if not path.is_relative_to(destination)
+            }
+            self._directories = [row for row in self._directories if not row[0].is_relative_to(destination)]
+
+    def _create_hard_link(self, destination: Path, name: str) -> None:
+        origin = self._destination_path(name)
+        if origin is not None:
+            self._ensure_directory(origin.parent)
+            os.link(origin, destination, follow_symlinks=False)
+
+    def _apply_metadata(self, destination: Path, info: tarfile.TarInfo) -> None:
+        if self._owners:
+            os.chown(destination, info.uid, info.gid)
+        destination.chmod(info.mode & (0o7777 if self._owners else 0o1777))
+        os.utime(destination, (info.mtime, info.mtime))
+
+
+def _path_conflict_error(destination: Path, found: str) -> SwarmError:
+    return invalid(f"cannot overwrite a {found} with the directory {destination}: remove it first")
+
+
+def _write_file(archive: tarfile.TarFile, info: tarfile.TarInfo, destination: Path) -> None:
+    if info.isfifo():
+        os.mkfifo(destination)
+        return
+    data = archive.extractfile(info)
+    with open(os.open(destination, _CREATE_FLAGS, 0o600), "wb") as file:  # noqa: PTH123 (PTH has no way to open a descriptor)
+        while data is not None and (chunk := data.read(_CHUNK_BYTES)):
+            file.write(chunk)
