@@ -23,22 +23,34 @@ MAX_FUNCTION_LINES: Final = 60
 # The manager's packages that communicate only through the store.
 CONTROL_PLANE: Final = ("api", "allocator", "scheduler", "dispatcher", "hooks")
 
-# The packages in each top-level directory, from the top down. A package imports only those on lower lines.
+# The packages in each directory, from the top down. A package imports only those on lower lines.
 LAYERS: Final = {
     "swarmpy": (
         ("dashboard", "gateway"),  # the CLI loads the dashboard's command by name
         ("cli", "engine_api"),
         ("deploy",),
-        ("shipping",),
-        ("adoption", "buildkit", "provision", "stack"),
-        ("build", "restic", "snapshot"),
+        ("backup", "image_build", "provision"),
         ("client",),
-        ("docker_json", "rpc", "spec_diff"),
+        ("compose", "docker_json", "rpc"),
+        ("parsing",),
         ("registry",),
-        ("parsing", "security"),
-        ("bootstrap", "daemon", "model"),
-        ("aio", "api", "archive", "template"),
+        ("security",),
+        ("daemon", "model"),
+        ("api", "util"),
         ("linux",),
+    ),
+    "swarmpy/model": (
+        ("reports",),
+        ("deploys",),
+        ("validate",),
+        ("allowlist",),
+        ("placement",),
+        ("workload",),
+        ("old_formats",),
+        ("cluster",),
+        ("alerts", "logs", "storage"),
+        ("spec",),
+        ("access", "networking"),
     ),
     "manager": (
         ("autoscaler",),
@@ -60,7 +72,7 @@ LAYERS: Final = {
         ("task",),
         ("executor",),
         ("firewall", "secrets"),
-        ("edge", "health", "image", "logs", "network", "programs", "volume"),
+        ("edge", "health", "host_faults", "image", "logs", "network", "volume"),
         ("containerd", "dataplane", "oci", "taskhost"),
         ("concurrency", "machine"),
     ),
@@ -107,7 +119,7 @@ PURE: Final = (
     "swarmpy/util/ids.py",
     "swarmpy/errors.py",
     "swarmpy/reasons.py",
-    "swarmpy/parsing/lenient_json.py",
+    "swarmpy/util/lenient_json.py",
     "swarmpy/parsing/times.py",
     "swarmpy/util/archive/compression.py",
     "swarmpy/util/archive/file_tree.py",
@@ -430,12 +442,14 @@ def test_manager_worker_and_shared_code_are_separate() -> None:
 
 @pytest.mark.parametrize("top", LAYERS)
 def test_packages_import_only_lower_layers(top: str) -> None:
-    prefix = "swarmpy." if top == "swarmpy" else f"swarmpy.{top}."
+    prefix = module_name(ROOT / top) + "."
     depth = {package: number for number, layer in enumerate(LAYERS[top]) for package in layer}
     upward = set()
     for path in LIBRARY:
-        first, package, *rest = path.relative_to(ROOT).parts
-        if first == top and rest:
+        if not path.is_relative_to(ROOT / top):
+            continue
+        package, *rest = path.relative_to(ROOT / top).with_suffix("").parts
+        if rest or package in depth:
             assert package in depth, f"add {top}/{package} to LAYERS"
             imported = roots(name.removeprefix(prefix) for name in imports(path) if name.startswith(prefix))
             others = (imported - {package}) & depth.keys()

@@ -52,9 +52,9 @@ class Assignment(Model, frozen=True):
 
     `required_copies` identifies, by volume name or directory, the data without which the task must not start. If
     `keeps_files` is set, the node reports and keeps the data that the task writes outside its volumes. If
-    `reports_image_volumes` is set, the node reports the paths that need a named volume (`swarmpy.model.storage.image_volumes`).
-    `first_start_s` is how long a first start on new data may take, or 0 if it is a start like any other. `accepts_data`
-    means that a user has accepted the task's half initialized volumes.
+    `reports_image_volumes` is set, the node reports the paths that need a named volume
+    (`swarmpy.model.storage.image_volumes`). `first_start_s` is how long a first start on new data may take, or 0 if it
+    is a start like any other. `accepts_data` means that a user has accepted the task's half initialized volumes.
 
     `restart` is None unless the node may restart the task in place while it has no managers. `health` is None if a
     failed health check kills the task, as in Docker.

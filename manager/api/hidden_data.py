@@ -1,7 +1,7 @@
 """The guard against a spec that puts empty storage or sent files where a stack's service has its data.
 
-`swarmpy/model/deploys/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do not pass
-through this guard.
+`swarmpy/model/deploys/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do
+not pass through this guard.
 """
 
 from __future__ import annotations

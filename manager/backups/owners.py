@@ -1,7 +1,7 @@
 """Ownership checks before a backup: this swarm must own the target, and the stack the volume's repository.
 
-The records are in the target (`swarmpy/model/storage/backup_history.py`), since two swarms share nothing else. Every recovery
-gives a swarm a new identity, so the hosts that it has replaced stop writing if they return:
+The records are in the target (`swarmpy/model/storage/backup_history.py`), since two swarms share nothing else. Every
+recovery gives a swarm a new identity, so the hosts that it has replaced stop writing if they return:
 
     event                              record   the original      the recovered swarm
     `backup target add`                A        own

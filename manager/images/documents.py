@@ -9,10 +9,10 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage, repository
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import LAYERS, MAX_LAYERS, Descriptor, Index, Manifest, decode, digest_of, media_type_of
 from swarmpy.registry.platforms import normalize_platform
 from swarmpy.registry.reference import is_digest
+from swarmpy.util import lenient_json
 
 MAX_DOCUMENT_BYTES: Final = 3 << 20
 MAX_PLATFORMS: Final = 16

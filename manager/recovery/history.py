@@ -1,4 +1,7 @@
-"""The leader's loop that records its epoch, and that begins and ends a halt. See `swarmpy/model/cluster/state_history.py`."""
+"""The leader's loop that records its epoch, and that begins and ends a halt.
+
+See `swarmpy/model/cluster/state_history.py`.
+"""
 
 from __future__ import annotations
 

@@ -11,7 +11,7 @@ from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 
 
 def can_vanish(image: str) -> bool:

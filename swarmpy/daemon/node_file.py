@@ -79,6 +79,7 @@ from swarmpy.daemon import publish_drivers
 from swarmpy.daemon.containerd import DRIVERS
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.util.addresses import is_data_path_port, is_reachable_address
+from swarmpy.util.encodings import decode_text
 from swarmpy.util.units import human_bytes, parse_memory_bytes
 
 MAX_CHARACTERS: Final = 256 * 1024
@@ -188,11 +189,11 @@ def read_node_file(state_dir: Path) -> NodeConfigFile:
     """
     path = state_dir / NAME
     try:
-        with path.open(encoding="utf-8") as file:
-            text = file.read(MAX_CHARACTERS + 1)
+        with path.open("rb") as file:
+            text = decode_text(file.read(4 * (MAX_CHARACTERS + 2)))  # a character has at most four bytes
     except (FileNotFoundError, NotADirectoryError):
         return NodeConfigFile()
-    except (OSError, UnicodeDecodeError) as error:
+    except (OSError, UnicodeError) as error:
         raise invalid(f"cannot read {path}: {error}") from error
     try:
         return parse_node_file(text)

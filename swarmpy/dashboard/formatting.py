@@ -15,7 +15,7 @@ from swarmpy.model.spec.secret_variables import secret_variables
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.rollout_progress import is_canary
 from swarmpy.parsing import autoscaling, backup, rollout
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 from swarmpy.util.ids import short_id
 from swarmpy.util.units import format_duration, human_bytes
 

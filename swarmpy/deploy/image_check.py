@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 from swarmpy.compose.refusals import locate
 from swarmpy.deploy.node_images import may_be_on_a_node
 from swarmpy.errors import Code, Problem, SwarmError
-from swarmpy.parsing.images import without_digest
 from swarmpy.registry.errors import DENIED_CODES
+from swarmpy.registry.names import without_digest
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -17,8 +17,8 @@ from swarmpy.model.spec.image import RegisteredImage
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.workload.service import RegistryAuth
-from swarmpy.parsing.images import without_digest
 from swarmpy.reasons import Reason
+from swarmpy.registry.names import without_digest
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping

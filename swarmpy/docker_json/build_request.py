@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.parsing import lenient_json
+from swarmpy.util import lenient_json
 
 SESSION_REMOTE: Final = "client-session"
 """The value of `remote` when a BuildKit client sends the build context through its session."""

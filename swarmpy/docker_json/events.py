@@ -13,7 +13,7 @@ from swarmpy.model.reports.object_events import object_event
 from swarmpy.model.reports.results import Change
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.workload.service import Service
-from swarmpy.parsing.images import without_tag
+from swarmpy.registry.names import without_tag
 from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 OBJECT_TYPES: Final = ("config", "container", "image", "network", "node", "secret", "service", "volume")

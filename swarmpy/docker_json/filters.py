@@ -18,7 +18,7 @@ from swarmpy.model.spec.pattern import parse_pattern
 from swarmpy.model.states import enum_name
 from swarmpy.model.storage.volume import LOCAL, LocalVolume
 from swarmpy.parsing.choices import parse_bool
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 
 Filters: TypeAlias = Mapping[str, Sequence[str]]
 """The values of each known filter; empty if it was not given."""

@@ -14,7 +14,7 @@ from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp_or_zero
 from swarmpy.errors import invalid, not_found
 from swarmpy.model.spec.image import NAMELESS, ImageDetail, LocalImage, RegisteredImage
-from swarmpy.parsing.images import with_tag
+from swarmpy.registry.names import with_tag
 from swarmpy.util.template.optional_fields import FreeFormMapping, OmitEmptyDocument
 
 _CONFIG_DEFAULTS: Final[Mapping[str, object]] = {

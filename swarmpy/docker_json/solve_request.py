@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from swarmpy.docker_json.build_request import BuildOptions, parse_output_types
 from swarmpy.errors import Code, SwarmError
-from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
+from swarmpy.registry.names import IMAGE_CONTEXT_PREFIX
 
 FRONTEND: Final = "dockerfile.v0"
 

@@ -33,7 +33,7 @@ from swarmpy.image_build.buildkit.control import BuildKit
 from swarmpy.image_build.buildkit.session import SessionRegistry
 from swarmpy.model.spec.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.states import NodeRole
-from swarmpy.parsing import lenient_json
+from swarmpy.util import lenient_json
 from swarmpy.util.clock import SystemClock
 
 log = structlog.get_logger()

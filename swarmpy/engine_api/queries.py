@@ -7,7 +7,8 @@ from typing import Final
 
 from swarmpy.engine_api.errors import ApiError
 from swarmpy.errors import SwarmError
-from swarmpy.parsing import lenient_json, times
+from swarmpy.parsing import times
+from swarmpy.util import lenient_json
 
 _FALSE: Final = frozenset({"", "0", "no", "false", "none"})
 _BOOLEANS: Final = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}

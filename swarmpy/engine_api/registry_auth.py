@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.errors import SwarmError
 from swarmpy.model.workload.service import RegistryAuth
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.reference import domain_of, parse_reference
+from swarmpy.util import lenient_json
 
 
 def parse_auth_header(header: str) -> RegistryAuth | None:

@@ -34,8 +34,8 @@ from swarmpy.parsing.dockerfile import (
     with_explicit_bases,
     with_mount_digests,
 )
-from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.manifests import LAYERS, Descriptor, oci_layer_type
+from swarmpy.registry.names import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
 from swarmpy.registry.reference import Reference, parse_reference
 from swarmpy.util.digest import hex_digest

@@ -1,5 +1,5 @@
-"""The cluster's data model, as frozen structs.
+"""The cluster's data model, as frozen structs, and the pure rules that several programs share.
 
-Defines the fields of every object and its validation rules (`validate`). The model does no I/O, reads no clock and
-generates no ids. Structs are shared by reference and never mutated; use `msgspec.structs.replace` to change one.
+The packages are layers, which CONTRIBUTING.md lists. The model does no I/O, reads no clock and generates no ids.
+Structs are shared by reference and never mutated; use `msgspec.structs.replace` to change one.
 """

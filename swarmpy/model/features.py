@@ -15,8 +15,8 @@ needs a higher level is rejected, with the advice to upgrade. Here three manager
 During `swarm upgrade` the cluster's level is held until `--finalize`, so that a rollback stays possible.
 
 A running cluster is at `LAST_LEVEL` or at `LEVEL`, so only what this release adds needs a constant and a check. See
-`swarmpy.model.cluster.upgrade_path`. Workers do not count, since they store no rows, so each feature must also decide what a
-worker of `LAST_RELEASE` does with it.
+`swarmpy.model.cluster.upgrade_path`. Workers do not count, since they store no rows, so each feature must also decide
+what a worker of `LAST_RELEASE` does with it.
 """
 
 from __future__ import annotations

@@ -13,7 +13,7 @@ from typing import Any, Final
 from swarmpy.errors import invalid, not_supported
 from swarmpy.model.spec.seccomp import UNCONFINED
 from swarmpy.model.spec.service_spec import DeviceMapping
-from swarmpy.parsing import lenient_json
+from swarmpy.util import lenient_json
 from swarmpy.util.encodings import decode_text
 
 SECURITY_FIELDS: Final[Mapping[str, str]] = MappingProxyType(

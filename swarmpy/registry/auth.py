@@ -13,11 +13,11 @@ from urllib.parse import urlencode, urljoin
 import msgspec
 
 from swarmpy.errors import Code
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.credentials import Credentials, Keychain
 from swarmpy.registry.errors import RegistryError
 from swarmpy.registry.response import BufferedRegistryResponse, host_of, origin
 from swarmpy.registry.transport import USER_AGENT, Request, Transport
+from swarmpy.util import lenient_json
 from swarmpy.util.clock import Clock
 
 _TOKEN: Final = r"[!#$%&'*+.^_`|~0-9A-Za-z-]+"

@@ -12,7 +12,6 @@ from urllib.parse import quote, urljoin, urlsplit
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.auth import CachedAuthorization, Endpoint, RegistryAuthenticator, repository_scope
 from swarmpy.registry.blobs import read_blob
 from swarmpy.registry.credentials import Credentials, FixedKeychain, Keychain
@@ -29,6 +28,7 @@ from swarmpy.registry.reference import Reference, is_digest
 from swarmpy.registry.response import BufferedRegistryResponse, StreamingRegistryResponse, host_of, origin
 from swarmpy.registry.settings import RegistrySettings
 from swarmpy.registry.transport import MAX_ERROR_BYTES, Body, RegistryRetryPolicy, Request, RetryCallback, Transport
+from swarmpy.util import lenient_json
 from swarmpy.util.clock import Clock, SystemClock
 from swarmpy.util.units import is_whole_number
 

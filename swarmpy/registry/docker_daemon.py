@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 import msgspec
 
 from swarmpy.errors import invalid
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.reference import DEFAULT_DOMAIN
+from swarmpy.util import lenient_json
 
 
 class _Proxies(msgspec.Struct, rename="kebab"):

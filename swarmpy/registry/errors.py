@@ -7,8 +7,8 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.parsing import lenient_json
 from swarmpy.reasons import Reason
+from swarmpy.util import lenient_json
 
 TOO_MANY_REQUESTS: Final = 429
 DENIED_CODES: Final = (Code.UNAUTHENTICATED, Code.PERMISSION_DENIED)

@@ -9,10 +9,10 @@ import msgspec
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.image import RegisteredImage
 from swarmpy.model.storage.engines import database_base
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.manifests import Index, decode
 from swarmpy.registry.reference import Reference
+from swarmpy.util import lenient_json
 
 
 class _Settings(msgspec.Struct, frozen=True, rename="pascal"):

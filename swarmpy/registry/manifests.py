@@ -9,9 +9,9 @@ from typing import Final, TypeVar
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid, precondition
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.platforms import Platform, best_platform_index
 from swarmpy.registry.reference import is_digest
+from swarmpy.util import lenient_json
 
 Document = TypeVar("Document")
 

@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.parsing.images import without_tag
+from swarmpy.registry.names import without_tag
 
 DEFAULT_DOMAIN: Final = "docker.io"
 """The registry for short names. This is Docker's default, which existing image names rely on."""

@@ -8,11 +8,11 @@ from urllib.parse import urlencode
 import msgspec
 
 from swarmpy.errors import Code
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.auth import Endpoint
 from swarmpy.registry.client import RegistryClient
 from swarmpy.registry.errors import RegistryError
 from swarmpy.registry.manifests import MAX_MANIFEST_BYTES
+from swarmpy.util import lenient_json
 
 HUB: Final = "docker.io"
 _INDEX: Final = Endpoint("https://index.docker.io", HUB)

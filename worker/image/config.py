@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.platforms import Platform, normalize_platform
 from swarmpy.registry.reference import is_digest
+from swarmpy.util import lenient_json
 
 _NS_PER_S: Final = 1e9
 

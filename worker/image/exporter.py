@@ -10,8 +10,8 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found
-from swarmpy.parsing.images import is_repository
 from swarmpy.registry.manifests import OCI_INDEX, Descriptor
+from swarmpy.registry.names import is_repository
 from swarmpy.registry.platforms import Platform
 from swarmpy.registry.reference import Reference, parse_reference, tags_in
 from swarmpy.worker.containerd.client import ContainerdConnection

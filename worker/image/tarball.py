@@ -15,7 +15,6 @@ from typing import IO, Final
 import msgspec
 
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import (
     MAX_MANIFEST_BYTES,
     OCI_CONFIG,
@@ -27,6 +26,7 @@ from swarmpy.registry.manifests import (
     decode,
     digest_of,
 )
+from swarmpy.util import lenient_json
 from swarmpy.util.archive.compression import GZIP_MAGIC, ZSTD_MAGIC
 from swarmpy.util.archive.tar import UntrustedTar
 

@@ -26,7 +26,7 @@ from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.node import RELEASE_MARKERS, Capability, NodeDescription, Platform
 from swarmpy.model.spec.service_spec import Resources
-from swarmpy.parsing import lenient_json
+from swarmpy.util import lenient_json
 
 _CAP_NET_BIND_SERVICE: Final = 10
 _CAP_SETGID: Final = 6

@@ -17,7 +17,7 @@ from swarmpy.model.spec.service_spec import Mount, NetworkAttachment
 from swarmpy.model.states import MountType, Runtime, enum_name
 from swarmpy.model.storage.volume import LOCAL
 from swarmpy.model.workload.task import TaskStatus
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment, swarm_labels
 from swarmpy.worker.standalone.lifecycle import EXIT_UNKNOWN
 from swarmpy.worker.standalone.record import ContainerRecord

@@ -46,6 +46,10 @@ BUGS: Final = {
         Check.TWO_WRITERS,
     ),
     "files-stay-open": Bug(
-        "files.py", 'mode), "wb")', 'mode), "wb", closefd=False)', ("rotate-ca", "renew-certificates"), Check.GROWTH
+        "util/files.py",
+        'mode), "wb")',
+        'mode), "wb", closefd=False)',
+        ("rotate-ca", "renew-certificates"),
+        Check.GROWTH,
     ),
 }

@@ -23,7 +23,7 @@ from swarmpy.docker_json.filters import (
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.spec.container import Container
 from swarmpy.model.states import MountType
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 from swarmpy.util import units
 from swarmpy.util.ids import short_id
 

@@ -77,7 +77,7 @@ def push(session: Session, name: str, every: bool, quiet: bool, swarm: bool, sta
         _push(session, name, quiet=quiet)
         return
     from swarmpy.docker_json.image import repository_tags
-    from swarmpy.parsing.images import is_repository
+    from swarmpy.registry.names import is_repository
 
     if not is_repository(name):
         raise usage_error(f"--all-tags takes a repository: omit the tag from {name}")

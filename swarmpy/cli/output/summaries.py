@@ -12,8 +12,8 @@ from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, PublishMode, ho
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.model.workload.rollout_progress import awaited_action, rollout_stage
-from swarmpy.parsing.images import without_digest
 from swarmpy.parsing.ports import format_port as shown_port
+from swarmpy.registry.names import without_digest
 from swarmpy.util.ids import short_id
 
 if TYPE_CHECKING:

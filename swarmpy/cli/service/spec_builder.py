@@ -21,8 +21,8 @@ from swarmpy.cli.service.scalar_flags import apply_scalar_flags
 from swarmpy.deploy.image_resolver import ResolveImagePolicy
 from swarmpy.model.spec.service_spec import ContainerSpec, OmittedSettings, ServiceSpec, TaskSpec
 from swarmpy.model.states import Runtime
-from swarmpy.parsing.images import generate_service_name
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file
+from swarmpy.registry.names import generate_service_name
 
 NON_SPEC_FLAGS: Final = ("allow-regressions", "detach", "no-resolve-image", "quiet", "resolve-image")
 """Flags that do not affect the spec."""

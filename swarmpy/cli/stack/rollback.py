@@ -10,7 +10,7 @@ from swarmpy.cli.service.wait_many import wait_for_services
 from swarmpy.cli.volume.transfers import describe_age, print_leftovers
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.deploys.deploy_run import DeployEventKind
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 
 if TYPE_CHECKING:
     from swarmpy.cli.session import Session

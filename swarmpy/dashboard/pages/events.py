@@ -12,7 +12,7 @@ from swarmpy.dashboard.queries import CachedQueryResult
 from swarmpy.dashboard.status import BadgeColor
 from swarmpy.model.reports.detailed_events import GAP_KIND
 from swarmpy.model.reports.event import NodeEvent
-from swarmpy.parsing.images import without_digest
+from swarmpy.registry.names import without_digest
 
 _ACTIONS: Final = {
     "create": (BadgeColor.BUSY, "was created"),

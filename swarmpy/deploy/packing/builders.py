@@ -14,7 +14,7 @@ from swarmpy.compose.files.paths import is_remote_context
 from swarmpy.deploy.packing.images import ImageConfig, PackedImage
 from swarmpy.deploy.packing.layers import DEFAULT_PACKING, PackedLayer, Packing
 from swarmpy.errors import Code, SwarmError
-from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
+from swarmpy.registry.names import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import Platform
 
 

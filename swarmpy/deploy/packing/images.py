@@ -11,7 +11,6 @@ import msgspec
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.swarm_image import ImageBlob
-from swarmpy.parsing import lenient_json
 from swarmpy.registry.manifests import (
     OCI_CONFIG,
     OCI_INDEX,
@@ -24,6 +23,7 @@ from swarmpy.registry.manifests import (
     oci_layer_type,
 )
 from swarmpy.registry.platforms import Platform, normalize_platform
+from swarmpy.util import lenient_json
 
 if TYPE_CHECKING:
     from swarmpy.deploy.packing.layers import PackedLayer

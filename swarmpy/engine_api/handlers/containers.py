@@ -44,8 +44,8 @@ from swarmpy.model.spec.container import ACTIVE_STATUSES, ContainerConfig, Conta
 from swarmpy.model.spec.labels import PRUNE_FILTERS
 from swarmpy.model.states import MountType, enum_name
 from swarmpy.model.storage.volume import LocalVolume
-from swarmpy.parsing.images import replace_tag, with_tag
 from swarmpy.reasons import COMMAND_REASONS
+from swarmpy.registry.names import replace_tag, with_tag
 from swarmpy.registry.platforms import Platform, parse_platform, rank_platform
 from swarmpy.util.suppress import suppress_code
 

@@ -34,7 +34,7 @@ from swarmpy.engine_api.registry_auth import parse_auth_header
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.image import NAMELESS, LocalImage
 from swarmpy.model.spec.labels import PRUNE_FILTERS
-from swarmpy.parsing.images import is_repository, replace_tag, with_tag, without_tag
+from swarmpy.registry.names import is_repository, replace_tag, with_tag, without_tag
 from swarmpy.registry.reference import matches_pattern
 from swarmpy.util.ids import short_id
 from swarmpy.util.suppress import suppress_code

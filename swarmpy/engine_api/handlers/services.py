@@ -42,7 +42,7 @@ from swarmpy.model.spec.secret_variables import reference_texts, secret_variable
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.service import RegistryAuth, Service
-from swarmpy.parsing.images import generate_service_name
+from swarmpy.registry.names import generate_service_name
 from swarmpy.util.template.optional_fields import with_zero_values
 
 FILTERS: Final = ("id", "label", "mode", "name", "runtime")

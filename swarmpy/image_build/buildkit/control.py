@@ -32,7 +32,7 @@ from swarmpy.image_build.buildkit.api.session_pb2 import BytesMessage
 from swarmpy.image_build.buildkit.build import Builder
 from swarmpy.image_build.buildkit.build_registry import Build, BuildRegistry
 from swarmpy.image_build.buildkit.session import SessionRegistry
-from swarmpy.parsing.images import IMAGE_CONTEXT_PREFIX
+from swarmpy.registry.names import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import host_platform
 from swarmpy.rpc.dial import COMMON
 from swarmpy.rpc.server import AuthAndErrorInterceptor, Context, truncate_message

@@ -10,7 +10,8 @@ This module also answers, for every component, whether a node can be reached and
     paused or drained    yes            yes        no              no            no
     down                 no             no         no              no            no
 
-If several rows apply, "no" wins. `swarmpy.model.workload.absence` decides what happens to the tasks of a node that is down.
+If several rows apply, "no" wins. `swarmpy.model.workload.absence` decides what happens to the tasks of a node that is
+down.
 """
 
 import enum

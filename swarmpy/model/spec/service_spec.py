@@ -76,8 +76,8 @@ class FileReference(Model, frozen=True):
     """A secret or config that is mounted into a task as a file, or a secret that sets an environment variable.
 
     `source` is its name. `target` is the path in the task; an empty or relative one is resolved against the default
-    directory (see `swarmpy.model.spec.payloads`). `payload` selects the data version; if it is empty, the managers fill in
-    the latest. They also set `is_template` if the data has placeholders. Only the nine permission bits of `mode` are
+    directory (see `swarmpy.model.spec.payloads`). `payload` selects the data version; if it is empty, the managers fill
+    in the latest. They also set `is_template` if the data has placeholders. Only the nine permission bits of `mode` are
     used. `swarmpy.model.spec.secret_variables` has the targets that name variables.
 
     If `archive_part` is set, the secret holds that part, counted from 1, of an archive that `stack deploy` has uploaded

@@ -7,7 +7,8 @@ It therefore reports an exit in two steps, and only the second is final:
     acknowledged         a leader with a quorum exists: the node reports the end, and the managers replace the task
     not acknowledged     after `ACKNOWLEDGEMENT_WAIT_S` and the backoff, the node starts the same task again
 
-Both cases use `swarmpy.model.workload.restart` and the same counters. The task's status carries them back to the managers.
+Both cases use `swarmpy.model.workload.restart` and the same counters. The task's status carries them back to the
+managers.
 """
 
 from __future__ import annotations

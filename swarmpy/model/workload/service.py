@@ -75,10 +75,10 @@ class DataLeftBehind(Model, frozen=True):
 
 
 class MemberWait(Model, frozen=True):
-    """The wait of an update or a drain for replicas that each have their own data (see `swarmpy.model.workload.members`).
+    """The wait of an update or a drain for replicas that each have their own data.
 
-    The replicas in the slots `held` are not stopped until those in the slots `missing` are ready. `since` is a Unix
-    time.
+    See `swarmpy.model.workload.members`. The replicas in the slots `held` are not stopped until those in the slots
+    `missing` are ready. `since` is a Unix time.
     """
 
     missing: tuple[int, ...] = ()
@@ -131,8 +131,8 @@ class Service(Model, frozen=True):
     `version` is the store revision of the last change and `spec_revision` that of the last spec change. An update based
     on `spec_revision` or later does not conflict. `spec_version` numbers the task templates from 1. `allocated_for` is
     the `EndpointSpec` that `endpoint` was allocated for, which shows the allocator what remains to do. `runs` is a
-    job's run history, oldest first (see `swarmpy.model.workload.job`). Slots that gave up before `retry_revision` start again
-    (see `swarmpy.model.workload.retries`).
+    job's run history, oldest first (see `swarmpy.model.workload.job`). Slots that gave up before `retry_revision` start
+    again (see `swarmpy.model.workload.retries`).
 
     Writers:
         specs, `spec_version`: the API, and the orchestrator on an automatic rollback.

@@ -172,8 +172,8 @@ class Task(Model, frozen=True):
 
     `total_restarts`, `crash_times` and `oom_times` are the history of the replica in this version.
     The orchestrator copies them from the task's predecessor, and the dispatcher appends the leader's time of each
-    failure. See `swarmpy.model.workload.failures`. When the node reports `local_restarts`, the dispatcher adds them to this
-    history and to the restart fields, so that the row looks like that of a replacement.
+    failure. See `swarmpy.model.workload.failures`. When the node reports `local_restarts`, the dispatcher adds them to
+    this history and to the restart fields, so that the row looks like that of a replacement.
 
     The orchestrator sets `follows_unhealthy` if a health check has given the replica a new task, and none has been
     ready since.

@@ -16,10 +16,9 @@ from swarmpy.engine_api.call import JSON, EngineState
 from swarmpy.engine_api.registry_auth import parse_auth_header
 from swarmpy.engine_api.server import make_app
 from swarmpy.errors import SwarmError
-from swarmpy.parsing import lenient_json
 from swarmpy.parsing.file_references import parse_file_reference
 from swarmpy.parsing.gpus import parse_gpus
-from swarmpy.util import template
+from swarmpy.util import lenient_json, template
 from tests.unit.swarmpy.engine_api.test_swarm_objects import Server
 
 DEEP = "[" * 100_000

@@ -40,7 +40,7 @@ def hide_kernel_files(event, arguments):
 
 sys.addaudithook(hide_kernel_files)
 
-for package in map(importlib.import_module, ("swarmpy.client", "swarmpy.cli", "swarmpy.deploy", "swarmpy.stack")):
+for package in map(importlib.import_module, ("swarmpy.client", "swarmpy.cli", "swarmpy.deploy", "swarmpy.compose")):
     for found in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
         importlib.import_module(found.name)
 

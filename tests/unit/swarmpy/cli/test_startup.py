@@ -71,7 +71,7 @@ def test_wcwidth_is_imported_only_for_progress_bars() -> None:
 
 NEVER_NEEDED = (
     *("cryptography", "structlog", "wcwidth", "yaml"),
-    *("swarmpy.client.results", "swarmpy.model.validate", "swarmpy.stack", "swarmpy.util.template.syntax"),
+    *("swarmpy.client.results", "swarmpy.model.validate", "swarmpy.compose", "swarmpy.util.template.syntax"),
 )
 
 

@@ -167,3 +167,9 @@ def test_a_bad_memory_reserve_is_refused(value: str) -> None:
 def test_a_misplaced_memory_reserve_is_refused(text: str) -> None:
     with pytest.raises(SwarmError, match="memory"):
         parse_node_file(text)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_the_file_may_have_a_byte_order_mark(tmp_path: Path, encoding: str) -> None:
+    (tmp_path / "node.toml").write_text(WHOLE, encoding)
+    assert read_node_file(tmp_path) == parse_node_file(WHOLE)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.parsing import lenient_json
+from swarmpy.util import lenient_json
 from swarmpy.util.encodings import decode_text
 
 ENCODINGS = ("utf-8", "utf-16-le", "utf-16-be")
