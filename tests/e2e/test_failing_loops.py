@@ -92,6 +92,13 @@ async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, m
     monkeypatch.setattr(control_loops, "FIRST_RESTART_DELAY_S", 0.05)
     monkeypatch.setattr(control_loops, "MAX_RESTART_DELAY_S", 0.1)
     monkeypatch.setattr(control_loops, "RECOVERY_S", 1.0)
+    record_uses = token_uses.TokenUseRecorder.run
+
+    async def use_token_and_record(recorder):
+        recorder.note("token")  # the loop reads the store only for a token that has been used
+        await record_uses(recorder)
+
+    monkeypatch.setattr(token_uses.TokenUseRecorder, "run", use_token_and_record)
     bug = Bug(monkeypatch)
     async with manager(tmp_path) as client:
 

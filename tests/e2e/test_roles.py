@@ -108,7 +108,12 @@ OBJECT_CALLS = {
     "AskNameServer": (OPERATOR, lambda t: {"task_id": t.task_id, "query": b"\0\1\1\0\0\1" + bytes(6) + b"\0\0\1\0\1"}),
     "UpdateService": (
         OPERATOR,
-        lambda t: {"service_id": t.service.id, "version": t.service.version, "spec": to_proto(t.service.spec)},
+        lambda t: {
+            "service_id": t.service.id,
+            "version": t.service.version,
+            "spec": to_proto(t.service.spec),
+            "knows_at_most_one": True,
+        },
     ),
     "RestartService": (OPERATOR, by_ref("idle")),
     "ControlUpdate": (OPERATOR, lambda t: {"ref": t.name("idle"), "action": RolloutAction.RESUME}),
