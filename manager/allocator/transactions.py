@@ -23,7 +23,7 @@ from swarmpy.manager.allocator.wait_queues import (
     task_request,
     vip_request,
 )
-from swarmpy.manager.policy.pending_reasons import PendingReason, with_pending_reason
+from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, with_pending_reason
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -204,7 +204,7 @@ class AllocationTransactions:
                 return
             self.waiting.add(result.network_id, request)
             shortage = self._pending_reason(_shortage_message(tx, result), (result.network_id,), request)
-        if task.pending_reason != shortage.message:
+        if not has_reason(task, shortage):
             tx.update(TASKS, with_pending_reason(task, shortage))
             budget.record_write(())
 

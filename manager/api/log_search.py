@@ -26,6 +26,7 @@ from swarmpy.manager.api.logs import (
     find_service_or_task,
     read_chunks,
     read_last_lines,
+    resolve_current,
     with_node_names,
 )
 from swarmpy.manager.api.resolve import find_task, full_name_hint
@@ -73,7 +74,8 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         self._random_bytes = random_bytes
 
     async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.SearchLogsResponse]:  # noqa: N802  # gRPC's name
-        subject = _resolve(self._store.view(), request.ref, request.stack)
+        view, current_only = self._store.view(), request.current_only
+        subject = resolve_current(view, request.ref) if current_only else _resolve(view, request.ref, request.stack)
         query, started_at = _to_query(request), self._clock.now()
         follow = request.follow and not 0 < request.until < started_at
         # COMPAT(0.10.0): only the client of 0.8.0 reads `has_context`.
@@ -81,7 +83,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         with ExitStack() as trackers:
             with ExitStack() as open_requests:
                 tracker = trackers.enter_context(TaskTracker(self._store, subject, follow=follow))
-                results = await self._ask_nodes(subject, query, open_requests)
+                results = await self._ask_nodes(subject, query, open_requests, current_only=current_only)
                 if not _is_found(subject, results) and (prefixed := _find_in_store(self._store.view(), request.ref)):
                     tracker = trackers.enter_context(TaskTracker(self._store, prefixed, follow=follow))
                     subject, results = prefixed, await self._ask_nodes(prefixed, query, open_requests)
@@ -125,7 +127,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         return pb.PurgeLogsResponse(tasks=tasks, size_bytes=size_bytes, missing=_missing(results))
 
     async def _ask_nodes(
-        self, subject: LogSubject, query: LogQuery | None, open_requests: ExitStack
+        self, subject: LogSubject, query: LogQuery | None, open_requests: ExitStack, *, current_only: bool = False
     ) -> list[NodeResult]:
         """Start a search or, without a query, a purge on the nodes, and wait for the first result of each."""
         view, request_id = self._store.view(), new_id(self._random_bytes)
@@ -134,11 +136,13 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         for task in subject.tasks(view):
             task_ids[task.node_id].add(task.id)
         # Any node may keep logs of a service's removed tasks, but a stored task's log is only on its own node.
-        nodes = (node for node in view.all(NODES) if node.id in task_ids or not (subject.task_id and task_ids))
+        asks_all = not current_only and not (subject.task_id and task_ids)
+        nodes = (node for node in view.all(NODES) if asks_all or node.id in task_ids)
+        kept_ref = "" if current_only else subject.ref
         results = [NodeResult(node, self._clock) for node in sorted(nodes, key=lambda node: node.name)]
         async with asyncio.TaskGroup() as group:
             for result in results:
-                selector = LogSelector(frozenset(task_ids[result.node.id]), subject.ref, subject.stack, grants)
+                selector = LogSelector(frozenset(task_ids[result.node.id]), kept_ref, subject.stack, grants)
                 request = _to_node_request(request_id, selector, query)
                 group.create_task(result.start(request, self._get_requests, open_requests))
         return results

@@ -55,7 +55,7 @@ async def read_logs(
     store: ApiStore, broker: LogSubscriptionBroker, request: pb.LogsRequest
 ) -> AsyncGenerator[pb.LogsResponse, None]:
     """Yield the log lines of a service or task. With `follow`, include new tasks, until the service is removed."""
-    with TaskTracker(store, _resolve(store.view(), request.ref), follow=request.follow) as tracker:
+    with TaskTracker(store, resolve_current(store.view(), request.ref), follow=request.follow) as tracker:
         async with (
             broker.subscribe(request) as reader,
             aclosing(read_chunks(store, reader, tracker, tracker.take_new(), follow=request.follow)) as chunks,
@@ -130,7 +130,7 @@ def find_service_or_task(view: StoreView, ref: str) -> Service | Task | None:
     return None
 
 
-def _resolve(view: StoreView, ref: str) -> LogSubject:
+def resolve_current(view: StoreView, ref: str) -> LogSubject:
     match find_service_or_task(view, ref):
         case Service() as service:
             return LogSubject(ref, service_id=service.id)

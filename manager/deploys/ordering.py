@@ -60,7 +60,7 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
     history, now_s = stack_deploys(tx, deploy.stack), deploy.created_at
     for earlier in history[MAX_DEPLOYS - 1 :]:
         tx.delete(STACK_DEPLOYS, earlier.id)
-    if deploy.run is None:
+    if deploy.run is None:  # COMPAT(0.10.0): the client of 0.8.0 can carry out a deploy itself
         supersede_running(tx, deploy, now_s)
     for earlier in (other for other in stack_deploys(tx, deploy.stack) if not other.ended_at and not other.is_active):
         judged = with_result(tx, earlier, now_s)

@@ -42,6 +42,11 @@ def with_pending_reason(task: Task, reason: PendingReason) -> Task:
     return msgspec.structs.replace(task, pending_reason=reason.message, pending_causes=causes)
 
 
+def has_reason(task: Task, reason: PendingReason) -> bool:
+    """Return whether the task already has this pending reason. An old stored task may have only its message."""
+    return task.pending_reason == reason.message and bool(task.pending_causes) == bool(reason.causes)
+
+
 def has_same_causes(task: Task, reason: PendingReason) -> bool:
     """Return whether the task's stored pending reason has the same causes as `reason`."""
     return task.pending_causes == reason.causes

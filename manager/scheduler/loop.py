@@ -12,7 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
-from swarmpy.manager.policy.pending_reasons import PendingReason, has_same_causes, with_pending_reason
+from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.policy.restore_points import holding_deploys, holds_tasks, is_held
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, has_fallen_back
@@ -557,7 +557,7 @@ class Scheduler:
 
     def _reason_differs(self, task_id: str, reason: PendingReason, *, exact: bool) -> bool:
         task = self._store.view().get(TASKS, task_id)
-        if task is None or task.pending_reason == reason.message:
+        if task is None or has_reason(task, reason):
             return False
         return exact or not reason.has_counts or not has_same_causes(task, reason)
 
@@ -619,7 +619,7 @@ def _store_pending_reasons(reasons: Mapping[str, PendingReason]) -> Callable[[Tr
     def change(tx: Transaction) -> list[str]:
         for task_id, reason in reasons.items():
             task = tx.get(TASKS, task_id)
-            if task is not None and is_waiting(task) and task.pending_reason != reason.message:
+            if task is not None and is_waiting(task) and not has_reason(task, reason):
                 tx.update(TASKS, with_pending_reason(task, reason))
         return []
 

@@ -234,9 +234,13 @@ class Client:
             tail: how many of each task's last lines to return; None for all.
             since, until: Unix timestamps; 0 is no limit.
         """
-        from swarmpy.client.log_search import of_current_tasks
+        from swarmpy.api.v1 import logs_pb2
+        from swarmpy.client.log_search import of_current_tasks, search_logs
 
-        return of_current_tasks(self.search_logs(ref, follow=follow, tail=tail, since=since, until=until), self.tasks)
+        request = logs_pb2.SearchLogsRequest(
+            ref=ref, follow=follow, tail=tail, since=since, until=until, current_only=True
+        )
+        return of_current_tasks(search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request), self.tasks)
 
     def search_logs(
         self,

@@ -65,7 +65,10 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
 
 
 async def of_current_tasks(batches: AsyncGenerator[LogBatch], tasks: Tasks) -> AsyncGenerator[LogBatch]:
-    """Yield the result of a search without the stored lines of tasks that have been removed."""
+    """Yield the result of a search without the stored lines of tasks that have been removed.
+
+    COMPAT(0.10.0): a leader of 0.8.0 ignores `current_only`.
+    """
     exists: dict[str, bool] = {}
     is_live = False
     async with aclosing(batches):

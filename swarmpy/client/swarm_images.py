@@ -107,7 +107,7 @@ class SwarmImages:
 class ImageUpload:
     """The upload of one image, from `SwarmImages.start_upload`. It may send parts of the image before `finish`.
 
-    A part is the layers from the image's base up to some point. Parts need feature level 11.
+    A part is the layers from the image's base up to some point.
     """
 
     def __init__(

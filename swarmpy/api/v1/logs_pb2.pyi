@@ -55,6 +55,7 @@ class SearchLogsRequest(_message.Message):
     BEFORE_FIELD_NUMBER: _builtins.int
     AFTER_FIELD_NUMBER: _builtins.int
     CONTEXT_SINCE_FIELD_NUMBER: _builtins.int
+    CURRENT_ONLY_FIELD_NUMBER: _builtins.int
     ref: _builtins.str
     """a service or a task, which may have been removed"""
     stack: _builtins.str
@@ -76,6 +77,8 @@ class SearchLogsRequest(_message.Message):
     after: _builtins.int
     context_since: _builtins.float
     """the `since` of the first request, which a resumed one has advanced"""
+    current_only: _builtins.bool
+    """only the tasks that the managers still have, and only their nodes"""
     @_builtins.property
     def task_since(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
         """resume points by task id, which override `since`"""
@@ -96,10 +99,11 @@ class SearchLogsRequest(_message.Message):
         before: _builtins.int = ...,
         after: _builtins.int = ...,
         context_since: _builtins.float = ...,
+        current_only: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "last", b"last", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "after", b"after", "before", b"before", "context_since", b"context_since", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "since", b"since", "stack", b"stack", "stderr_only", b"stderr_only", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "after", b"after", "before", b"before", "context_since", b"context_since", "current_only", b"current_only", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "since", b"since", "stack", b"stack", "stderr_only", b"stderr_only", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__last: _TypeAlias = _typing.Literal["last"]  # noqa: Y015
     _WhichOneofArgType__last: _TypeAlias = _typing.Literal["_last", b"_last"]  # noqa: Y015

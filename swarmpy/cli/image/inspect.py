@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Sequence
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import click
 
@@ -19,9 +19,6 @@ from swarmpy.docker_json.image import image_document
 from swarmpy.docker_json.timestamps import format_ago
 from swarmpy.util import units
 from swarmpy.util.ids import short_id
-
-if TYPE_CHECKING:
-    pass
 
 _HISTORY_COLUMNS: Final = {
     "IMAGE": "ID",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -12,9 +12,6 @@ from swarmpy.model.logs.settings import LogSettings
 from swarmpy.model.spec.service_spec import LogDriver
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.util import units
-
-if TYPE_CHECKING:
-    pass
 
 LOG_FLAGS: Final = (
     Flag("default-log-driver", "DRIVER", 'Log driver of the services that set none; "" restores json-file'),

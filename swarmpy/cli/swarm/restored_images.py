@@ -81,5 +81,6 @@ def _describe(status: SwarmImageStatus) -> str:
     return (
         f"the swarm was restored without the image {status.image.id}, so "
         f"{', '.join(status.users or status.earlier_users)} cannot {effect} ({cause}): bring back a node that holds "
-        "it, or upload it again with `stack deploy --build` or `image push --swarm`"
+        "it, or upload it again with `stack deploy --build` or `image push --swarm`. If its digest changes, "
+        "deploy its stack again"
     )

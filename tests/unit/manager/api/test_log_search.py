@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import aclosing, asynccontextmanager
 
+import msgspec
 import pytest
 from msgspec.structs import replace
 
@@ -15,6 +16,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.api.log_search import LogsServicer
 from swarmpy.manager.store import watch
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.model.logs.search import LogQuery
 from swarmpy.model.states import NodeState, TaskState
 from swarmpy.model.workload.task import Task
 from tests.support.clock import FakeClock
@@ -100,3 +102,19 @@ async def test_search_of_one_task_asks_only_its_node(tmp_path, ref, missing):
         servicer = LogsServicer(harness.store, harness.broker, harness.broker.requests, FakeClock(), random_source(3))
         responses = await collect(servicer.SearchLogs(SearchLogsRequest(ref=ref), None))
     assert sorted(node.node_id for response in responses for node in response.missing) == missing
+
+
+async def test_search_of_current_tasks_asks_only_their_nodes_and_no_kept_logs(tmp_path):
+    async with run_dispatcher(tmp_path) as harness, harness.worker() as worker:
+        await put(harness.store, NODES, replace(harness.node("n2"), state=NodeState.DOWN))
+        servicer = LogsServicer(harness.store, harness.broker, harness.broker.requests, FakeClock(), random_source(3))
+        request = SearchLogsRequest(ref="web", current_only=True)
+        searching = asyncio.ensure_future(collect(servicer.SearchLogs(request, None)))
+        asked = await worker.next("log_request")
+        selector = msgspec.msgpack.decode(asked.search, type=LogQuery).selector
+        assert (selector.task_ids, selector.ref) == ({"t1"}, "")
+        await worker.send(log_reply=pb.LogReply(id=asked.id, tasks=1, searched_at=100, done=True))
+        assert not any(response.missing for response in await searching)
+        await remove(harness, SERVICES, "s")
+        with pytest.raises(SwarmError, match="no such service or task: web"):
+            await collect(servicer.SearchLogs(request, None))
