@@ -31,10 +31,10 @@ ALLOWED = {
     "client/starting.py": {"/proc/"},  # looks for a swarmpyd on this machine, and finds none
     "daemon/client.py": {"socket.MSG_CMSG_CLOEXEC"},  # needs a connection to a swarmpyd on this machine
     "docker_json/container_network.py": {"/proc/"},  # only shown
-    "files.py": {"ctypes"},  # `sync_file_system`, which only nodes call
+    "util/files.py": {"ctypes"},  # `sync_file_system`, which only nodes call
     "model/storage/engines.py": {"/proc/", "/sys/"},  # only compared with paths in a container
     "model/storage/mounts.py": {"/proc/", "/sys/"},  # only compared with the sources of bind mounts
-    "stack/files/load.py": {"/proc/self/fd/"},  # only compared with a file's name
+    "compose/files/load.py": {"/proc/self/fd/"},  # only compared with a file's name
 }
 """Uses that a remote client never runs, or that do no harm."""
 LINUX_MODULES = {"cgroup_support.py", "host_info.py", "oom_score.py", "proc.py", "signals.py", "syscalls.py"}

@@ -57,7 +57,9 @@ class Cluster:
             fields["source"] = source and to_proto(source)
             if self.view().count(SERVICES, "name", one.name):
                 old = self.get(one.name)
-                await self.call("UpdateService", service_id=old.id, version=old.version, **fields)
+                await self.call(
+                    "UpdateService", service_id=old.id, version=old.version, knows_at_most_one=True, **fields
+                )
             else:
                 await self.call("CreateService", **fields)
             await put(self.api.store, SERVICES, replace(self.get(one.name), update_status=status))

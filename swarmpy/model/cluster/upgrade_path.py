@@ -6,7 +6,7 @@ Four checks share the rule, because the program that drives an upgrade may be of
     this CLI                   `swarm upgrade`, before it assembles or uploads anything
     an older CLI               `swarmpyd --self-test`, which every node runs before any node switches
     an admin, by hand          the manager, before it opens its Raft log (`manager/release_check.py`)
-    nobody: an old node joins  the dispatcher, at the node's first session
+    an old node that joins     the dispatcher, at the node's first session
 """
 
 from __future__ import annotations
