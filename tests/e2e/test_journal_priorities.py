@@ -13,7 +13,7 @@ pytestmark = pytest.mark.e2e
 
 PROGRAM = r"""
 import os, structlog, sys
-from swarmpy import log
+from swarmpy.util import log
 from swarmpy.daemon.stderr_forwarder import StderrForwarder
 from swarmpy.linux.epoll_loop import Loop
 from swarmpy.linux.json_lines import log_line
