@@ -1,0 +1,89 @@
+"""The kinds of files that a task writes, which decide what is kept, cleared and rescued. Pure.
+
+    kind        examples                                  before a restart   counts as data
+    RUNTIME     /tmp/.X0-lock, tmp/pids/server.pid        cleared            no
+    DISPOSABLE  logs/app.log, __pycache__/app.pyc         left alone         no
+    DATABASE    notes.sqlite3, pgdata/PG_VERSION          kept               always
+    OTHER       uploads/photo.jpg, a key, a settings file kept               unless it was written during a start
+
+`engines.py` has the tables of names. Paths are those in the container.
+"""
+
+from __future__ import annotations
+
+import enum
+import posixpath
+import stat
+from typing import Final, NamedTuple
+
+from swarmpy.model.storage.engines import (
+    DATABASE_MARKERS,
+    DATABASE_SUFFIXES,
+    JOURNAL_SUFFIXES,
+    THUMBNAIL_CACHE,
+    is_disposable_file,
+    is_in_disposable,
+)
+
+RUNTIME_DIRECTORIES: Final = ("/tmp/", "/run/", "/var/run/", "/var/lock/")
+"""The directories that a program expects to be empty after a boot."""
+DEFAULT_START_S: Final = 10.0
+"""How long the start of a task lasts if it has neither a check nor a port. Docker's restart policy uses the same."""
+_MAX_PID_FILE_BYTES: Final = 1024
+
+
+class FileKind(enum.Enum):
+    RUNTIME = enum.auto()
+    DISPOSABLE = enum.auto()
+    DATABASE = enum.auto()
+    OTHER = enum.auto()
+
+
+class StartPeriod(NamedTuple):
+    """The start of a task: from its preparation until it first listens on a port or passes a check.
+
+    `ended_ns` is None if that has not happened. Times are Unix times, comparable with those of files.
+    """
+
+    began_ns: int
+    ended_ns: int | None = None
+
+    def covers(self, changed_ns: int) -> bool:
+        """Return whether a file with this `st_ctime_ns` was written during the start."""
+        return self.began_ns <= changed_ns and not self.precedes(changed_ns)
+
+    def precedes(self, changed_ns: int) -> bool:
+        """Return whether a file with this `st_ctime_ns` was written after the start."""
+        return self.ended_ns is not None and changed_ns >= self.ended_ns
+
+
+def is_process_file(name: str, mode: int, size_bytes: int) -> bool:
+    """Return whether a file is a PID file or a socket, which means nothing once its process has exited."""
+    is_named_so = name.endswith((".pid", ".sock.lock")) or name in ("pid", "pidfile")
+    return stat.S_ISSOCK(mode) or (is_named_so and stat.S_ISREG(mode) and size_bytes <= _MAX_PID_FILE_BYTES)
+
+
+def classify(path: str, mode: int = stat.S_IFREG, size_bytes: int = 0, *, is_sqlite: bool = False) -> FileKind:
+    """Return the kind of a file that a task has written.
+
+    Args:
+        is_sqlite: the file starts with `engines.SQLITE_HEADER`, or is the journal of such a file.
+    """
+    name = posixpath.basename(path)
+    if path.startswith(RUNTIME_DIRECTORIES) or is_process_file(name, mode, size_bytes):
+        return FileKind.RUNTIME
+    if is_in_disposable(path):
+        return FileKind.DISPOSABLE
+    if is_sqlite or _has_database_name(name):
+        return FileKind.DATABASE
+    return FileKind.DISPOSABLE if is_disposable_file(name) or stat.S_ISFIFO(mode) else FileKind.OTHER
+
+
+def is_data(kind: FileKind, *, is_from_start: bool) -> bool:
+    """Return whether a file is one that a new start would not create again."""
+    return kind is FileKind.DATABASE or (kind is FileKind.OTHER and not is_from_start)
+
+
+def _has_database_name(name: str) -> bool:
+    database = next((name.removesuffix(suffix) for suffix in JOURNAL_SUFFIXES if name.endswith(suffix)), name)
+    return name in DATABASE_MARKERS or (database.endswith(DATABASE_SUFFIXES) and name != THUMBNAIL_CACHE)
