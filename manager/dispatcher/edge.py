@@ -15,7 +15,8 @@ from swarmpy.manager.dispatcher.mesh import checked_address
 from swarmpy.manager.policy.proxy_protocol import excluded_sources, unknown_addresses_problem
 from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
 from swarmpy.manager.store.tables import ISSUER_KEYS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.certificate import ACME_ACCOUNT
 from swarmpy.model.networking.route import DEFAULT_EDGE, RouteSpec, TlsMode
@@ -71,6 +72,7 @@ class EdgeSet:
         self._changed_at: dict[_Key, int] = {}  # oldest first, including removed entries
         self._complete_before = 0
         self._excluded_sources: tuple[str, ...] = ()
+        self._new_rules = False  # COMPAT(0.10.0)
         self._unknown_addresses_problem = ""
 
     def is_served_by(self, node: Node | None) -> bool:
@@ -97,14 +99,13 @@ class EdgeSet:
         settings = msgspec.structs.replace(edge_settings(view), **_WITHOUT_ACME)
         excluded = excluded_sources(view)
         self._unknown_addresses_problem = unknown_addresses_problem(view, settings.proxy_protocol.sources)
-        if not changed and (settings, thumbprint, excluded) == (
-            self.settings,
-            self._thumbprint,
-            self._excluded_sources,
-        ):
+        new_rules = (cluster := find_cluster(view)) is not None and cluster.feature_level > features.LAST_LEVEL
+        shared = (settings, thumbprint, excluded, new_rules)
+        if not changed and shared == (self.settings, self._thumbprint, self._excluded_sources, self._new_rules):
             return False
         self.revision += 1
-        self._entries, self.settings, self._thumbprint, self._excluded_sources = entries, settings, thumbprint, excluded
+        self._entries = entries
+        self.settings, self._thumbprint, self._excluded_sources, self._new_rules = shared
         for key in changed:
             self._changed_at.pop(key, None)
             self._changed_at[key] = self.revision
@@ -124,6 +125,7 @@ class EdgeSet:
             settings=cast(types_pb2.EdgeSpec, to_proto(self.settings)),
             acme_thumbprint=self._thumbprint,
             excluded_sources=self._excluded_sources,
+            new_rules=self._new_rules,
         )
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))

@@ -169,6 +169,7 @@ class EdgeRig:
         self.haproxy: asyncio.subprocess.Process | None = None
         self.saved_endpoints = EndpointsUpdate(revision=0, complete=True)
         self.clock = SkippingClock()
+        self.new_rules = True
         self.woken: list[str] = []
         self.service = ServiceEndpoint("web", "web")
         self.directory = directory
@@ -238,6 +239,7 @@ class EdgeRig:
             routes=[edge_pb2.EdgeRoute(service_id=service_id, spec=to_proto(r), htpasswd=htpasswd) for r in routes],
             certificates=certificates,
             excluded_sources=excluded_sources,
+            new_rules=self.new_rules,
         )
         self.controller.put(update)
         await self._wait_for(lambda: self.controller.status[0] == update.revision)

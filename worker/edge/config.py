@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import binascii
-import re
 from collections.abc import Sequence
 from importlib.resources import files
 from string import Template
@@ -35,15 +34,16 @@ _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _BUFFER_MARGIN_KIB: Final = 8  # for the headers that rules add, and for HAProxy's index of the message
 _TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1"
-_NODE_SETTING: Final = re.compile(
-    r"^ *(?:bind|uid|gid|maxconn|tune\.bufsize|# source) .*|\(txn\.port\) str\S*", re.MULTILINE
-)
 
 # Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
 # match the worker's code.
 _CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("haproxy.cfg").read_text())
 _RELAY_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("relay.cfg").read_text())
 _SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath(SCRIPT_FILE).read_text())
+# COMPAT(0.10.0): the templates of 0.8.0, which must not be edited. They are in use until an upgrade is finalized, so
+# that neither the upgrade nor its rollback replaces HAProxy.
+_OLD_CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("last_release.cfg").read_text())
+_OLD_SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("last_release.lua").read_text())
 
 
 class Listener(NamedTuple):
@@ -136,17 +136,19 @@ def render_config(
     user: tuple[int, int] | None,
     large_headers: bool = True,
     public_https_port: int = 0,
+    new_rules: bool = True,
 ) -> str:
     """Return the configuration. Its paths are relative to HAProxy's working directory.
 
     Args:
         user: the user and group ID to switch to, in a chroot, once the ports are bound.
         public_https_port: if it is set, the listeners require the PROXY protocol, and redirects name this port.
+        new_rules: if it is off, the result is the configuration of the last release, byte for byte.
     """
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
     https_port = public_https_port or next((listener.port for listener in listeners if listener.tls), 443)
     header_kib = LARGE_HEADER_LIMIT_KIB if large_headers else HEADER_LIMIT_KIB
-    text = _CONFIG_TEMPLATE.substitute(
+    text = (_CONFIG_TEMPLATE if new_rules else _OLD_CONFIG_TEMPLATE).substitute(
         _field_fetches("site", "var(txn.site)", Site._fields, "|")
         | _field_fetches("option", "var(txn.options)", RouteOptions._fields, "|")
         | _field_fetches("guard", "var(txn.guard_options)", RouteOptions._fields, "|")
@@ -167,7 +169,7 @@ def render_config(
         health_path=HEALTH_PATH,
         cookie=STICKY_COOKIE,
         script=SCRIPT_FILE,
-        script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
+        script_checksum=binascii.crc32(render_script(is_jailed=user is not None, new_rules=new_rules).encode()),
     )
     if public_https_port:
         # A client of the PROXY protocol ports is relayed to a second frontend, so it uses two of HAProxy's connections.
@@ -179,21 +181,10 @@ def render_config(
     )
 
 
-def is_equivalent_old_config(running: str, wanted: str) -> bool:
-    """Return whether `running` was written by swarmpy 0.4.0 to 0.7.0 and can serve requests in place of `wanted`.
-
-    Those releases are recognized by a Lua setting that they lack. Their rules are the same, except that up to 0.6.0
-    they add a second X-Forwarded-For line after a trusted proxy's line. Configurations from before 0.4.0 never match,
-    because they set no buffer size.
-    """
-    is_old = "tune.lua.bool-sample-conversion" not in running
-    return is_old and _NODE_SETTING.findall(running) == _NODE_SETTING.findall(wanted)
-
-
-def render_script(*, is_jailed: bool) -> str:
+def render_script(*, is_jailed: bool, new_rules: bool = True) -> str:
     """Return the Lua actions."""
     directory = "" if is_jailed else JAIL_DIRECTORY
-    return _SCRIPT_TEMPLATE.substitute(
+    return (_SCRIPT_TEMPLATE if new_rules else _OLD_SCRIPT_TEMPLATE).substitute(
         auth_socket=f"{directory}/{AUTH_SOCKET}",
         wake_socket=f"{directory}/{WAKE_SOCKET}",
         wait_s=WAIT_FOR_TASK_S,

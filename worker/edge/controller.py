@@ -145,7 +145,7 @@ class EdgeController:
 
     def set_state(self, new: EdgeState, revision: int) -> None:
         old = self._state or EMPTY
-        if (new.routes, new.settings, new.thumbprint) != (old.routes, old.settings, old.thumbprint):
+        if msgspec.structs.replace(new, certificates=old.certificates) != old:
             self._table = build_table(new)
         self._state, self._revision = new, revision
         self._is_stale = True
@@ -323,7 +323,9 @@ class EdgeController:
         """Have HAProxy run on the right ports, or stop it if there are no routes. Return the problems."""
         before = self._process.configured
         try:
-            problems = await self._process.configure(state.settings if state.routes else None, self._publishers(state))
+            problems = await self._process.configure(
+                state.settings if state.routes else None, self._publishers(state), new_rules=state.new_rules
+            )
         except SwarmError as error:
             return [f"cannot start or stop HAProxy: {error.message}"]
         if self._process.configured != before:

@@ -30,9 +30,8 @@ from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.edge import config
 from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener
-from swarmpy.worker.edge.maps import MAP_NAMES, has_loaded_routes
+from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.port_holders import PortHolders
-from swarmpy.worker.edge.runtime_api import RuntimeApi
 
 _NOBODY: Final = 65534
 _USER_PATTERN: Final = re.compile(r"^ *uid (\d+)\n *gid (\d+)$", re.MULTILINE)
@@ -46,6 +45,7 @@ class ProcessSettings(NamedTuple):
     listeners: list[Listener]
     large_headers: bool
     public_https_port: int = 0
+    new_rules: bool = True
 
 
 class Publisher(NamedTuple):
@@ -147,7 +147,6 @@ class HaproxyProcess:
         self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
         self._configured: ProcessSettings | None = None  # the settings of the HAProxy that swarmpyd is known to run
-        self._has_old_rules = False
         self._holders = PortHolders()
         self.closed_ports: list[int] = []  # the ports that the last `configure` could not open
         self.admin_socket = self._directory / config.ADMIN_SOCKET
@@ -181,7 +180,9 @@ class HaproxyProcess:
         make_directory(self.auth_socket.parent)
         self.auth_socket.parent.chmod(0o711)
 
-    async def configure(self, settings: EdgeSpec | None, publishers: Sequence[Publisher] = ()) -> list[str]:
+    async def configure(
+        self, settings: EdgeSpec | None, publishers: Sequence[Publisher] = (), *, new_rules: bool = True
+    ) -> list[str]:
         """Have HAProxy run on the ports in `settings`, or stop it if that is None. Return the problems with ports.
 
         A change of the ports or of the limit on headers restarts HAProxy, which then has no routes.
@@ -202,15 +203,15 @@ class HaproxyProcess:
             diverted = {publisher.port for publisher in publishers if publisher.is_diverting}
             problems |= {listener: errno.EADDRINUSE for listener in listeners if listener.port in diverted}
         self.closed_ports = sorted({listener.port for listener in problems})
-        wanted = ProcessSettings(listeners, settings is not None and settings.has_large_headers, public_https_port)
-        if wanted != self._configured or (self._has_old_rules and await self._has_lost_routes()):
-            keeps_config = await self._serves_with_old_rules(wanted)
-            if listeners and not keeps_config:
+        large_headers = settings is not None and settings.has_large_headers
+        wanted = ProcessSettings(listeners, large_headers, public_https_port, new_rules)
+        if wanted != self._configured:
+            if listeners:
                 await self._check_restart(wanted)
-            await asyncio.to_thread(self._write_files, wanted, keeps_config=keeps_config)
+            await asyncio.to_thread(self._write_files, wanted)
             self._listeners = listeners
             await self._sync()
-            self._configured, self._has_old_rules = wanted, keeps_config
+            self._configured = wanted
         return await self._describe_problems(problems, publishers)
 
     async def _describe_problems(self, problems: Mapping[Listener, int], publishers: Sequence[Publisher]) -> list[str]:
@@ -229,42 +230,25 @@ class HaproxyProcess:
         if is_running and self._config_path.read_text() != self._render_config(wanted):
             raise error
 
-    async def _serves_with_old_rules(self, wanted: ProcessSettings) -> bool:
-        """Return whether HAProxy is serving with an earlier release's configuration, and needs no restart."""
-        try:
-            running = await asyncio.to_thread(self._config_path.read_text)
-        except FileNotFoundError:
-            return False
-        rendered = await asyncio.to_thread(self._render_config, wanted)
-        return config.is_equivalent_old_config(running, rendered) and not await self._has_lost_routes()
-
-    async def _has_lost_routes(self) -> bool:
-        """Return whether HAProxy is stopped, or has restarted and has no routes yet. Restarting it is then harmless."""
-        try:
-            return not has_loaded_routes(await RuntimeApi(self.admin_socket).read_map("settings"))
-        except SwarmError:
-            return not json_lines.is_listening(str(self.admin_socket))
-
     def _read_listeners(self) -> list[Listener]:
         try:
             return msgspec.json.decode((self._directory / _LISTENERS_FILE).read_bytes(), type=list[Listener])
         except (FileNotFoundError, msgspec.DecodeError):
             return []
 
-    def _write_files(self, settings: ProcessSettings, *, keeps_config: bool) -> None:
+    def _write_files(self, settings: ProcessSettings) -> None:
         if not settings.listeners:  # nothing is written, so that HAProxy stops on a full disk too
             self._config_path.unlink(missing_ok=True)
             (self._directory / _LISTENERS_FILE).unlink(missing_ok=True)
             return
         self.create_directories()
         files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in (*MAP_NAMES, *ADMISSION_MAPS))), "")
-        files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None)
+        files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None, new_rules=settings.new_rules)
         files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
         files[_LISTENERS_FILE] = msgspec.json.encode(settings.listeners).decode()
         if not (self._directory / _FIRST_SOURCE_FILE).exists():
             files[_FIRST_SOURCE_FILE] = self._source
-        if not keeps_config:
-            files[self._config_path.name] = self._render_config(settings)
+        files[self._config_path.name] = self._render_config(settings)
         for name, text in files.items():
             write_atomic(self._directory / name, text.encode(), durable=False)
 
@@ -275,6 +259,7 @@ class HaproxyProcess:
             user=self._user,
             large_headers=settings.large_headers,
             public_https_port=settings.public_https_port,
+            new_rules=settings.new_rules,
         )
         # HAProxy cannot change the source address of its servers. So a new address adds a line to the configuration
         # file, which makes swarmpyd restart HAProxy.

@@ -95,7 +95,10 @@ class RuntimeApi:
                 raise SwarmError(Code.INVALID_ARGUMENT, f"HAProxy rejected a change: {' '.join(sorted(errors))[:500]}")
 
     async def read_map(self, name: str) -> dict[str, str]:
-        rows = (line.split(" ") for line in await self._query(("show", "map", f"{name}.map")))
+        lines = await self._query(("show", "map", f"{name}.map"))
+        if lines and lines[0].startswith("Unknown map"):  # COMPAT(0.10.0): the last release's rules lack the new maps
+            return {}
+        rows = (line.split(" ") for line in lines)
         return {key: value for _pointer, key, value in rows}
 
     async def read_contents(self) -> HaproxyContents:

@@ -40,6 +40,8 @@ class EdgeState(Model, frozen=True):
 
     `excluded_sources` are the addresses (CIDR) of nodes and containers. They may not send PROXY protocol headers,
     although they lie within the allowed source ranges.
+
+    `new_rules` is off until the upgrade from the last release is finalized. HAProxy then keeps that release's rules.
     """
 
     settings: EdgeSpec = DEFAULT_EDGE
@@ -47,6 +49,7 @@ class EdgeState(Model, frozen=True):
     routes: dict[str, Route] = msgspec.field(default_factory=dict)
     certificates: dict[str, str] = msgspec.field(default_factory=dict)
     excluded_sources: tuple[str, ...] = ()
+    new_rules: bool = False  # COMPAT(0.10.0)
 
     @property
     def http1_hosts(self) -> set[str]:
@@ -80,6 +83,7 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
         routes=routes,
         certificates=certificates,
         excluded_sources=tuple(update.excluded_sources),
+        new_rules=update.new_rules,
     )
 
 

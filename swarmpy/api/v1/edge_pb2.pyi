@@ -147,11 +147,14 @@ class EdgeUpdate(_message.Message):
     CERTIFICATES_FIELD_NUMBER: _builtins.int
     REMOVED_CERTIFICATES_FIELD_NUMBER: _builtins.int
     EXCLUDED_SOURCES_FIELD_NUMBER: _builtins.int
+    NEW_RULES_FIELD_NUMBER: _builtins.int
     revision: _builtins.int
     """comparable only within one session"""
     complete: _builtins.bool
     acme_thumbprint: _builtins.str
     """in every update; base64url, or empty if there is no ACME account"""
+    new_rules: _builtins.bool
+    """In every update: the upgrade from 0.8.0 is finalized, so HAProxy gets this release's rules. COMPAT(0.10.0)"""
     @_builtins.property
     def settings(self) -> _types_pb2.EdgeSpec:
         """in every update, without the ACME fields"""
@@ -186,10 +189,11 @@ class EdgeUpdate(_message.Message):
         certificates: _abc.Iterable[Global___EdgeCertificate] | None = ...,
         removed_certificates: _abc.Iterable[_builtins.str] | None = ...,
         excluded_sources: _abc.Iterable[_builtins.str] | None = ...,
+        new_rules: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["settings", b"settings"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_thumbprint", b"acme_thumbprint", "certificates", b"certificates", "complete", b"complete", "excluded_sources", b"excluded_sources", "removed_certificates", b"removed_certificates", "removed_routes", b"removed_routes", "revision", b"revision", "routes", b"routes", "settings", b"settings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["acme_thumbprint", b"acme_thumbprint", "certificates", b"certificates", "complete", b"complete", "excluded_sources", b"excluded_sources", "new_rules", b"new_rules", "removed_certificates", b"removed_certificates", "removed_routes", b"removed_routes", "revision", b"revision", "routes", b"routes", "settings", b"settings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
