@@ -372,6 +372,7 @@ class BackupStatus(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     TRIAL_PART_FIELD_NUMBER: _builtins.int
+    GUARD_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     volume: _builtins.str
     """empty: the swarm's state"""
@@ -396,6 +397,8 @@ class BackupStatus(_message.Message):
     def latest(self) -> Global___BackupPoint: ...
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def guard(self) -> Global___BackupGuard: ...
     def __init__(
         self,
         *,
@@ -417,14 +420,73 @@ class BackupStatus(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         image_error: _builtins.str = ...,
         trial_part: _builtins.int = ...,
+        guard: Global___BackupGuard | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "id", b"id", "image_error", b"image_error", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "id", b"id", "image_error", b"image_error", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
+class BackupGuard(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POLICY_FIELD_NUMBER: _builtins.int
+    IS_OFF_FIELD_NUMBER: _builtins.int
+    HOLDS_FIELD_NUMBER: _builtins.int
+    is_off: _builtins.bool
+    @_builtins.property
+    def policy(self) -> _types_pb2.BackupPolicy: ...
+    @_builtins.property
+    def holds(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupHold]: ...
+    def __init__(
+        self,
+        *,
+        policy: _types_pb2.BackupPolicy | None = ...,
+        is_off: _builtins.bool = ...,
+        holds: _abc.Iterable[Global___BackupHold] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holds", b"holds", "is_off", b"is_off", "policy", b"policy"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupGuard: _TypeAlias = BackupGuard  # noqa: Y015
+
+@_typing.final
+class BackupHold(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    THROUGH_FIELD_NUMBER: _builtins.int
+    KEEP_S_FIELD_NUMBER: _builtins.int
+    INTERVAL_S_FIELD_NUMBER: _builtins.int
+    NARROWING_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    through: _builtins.str
+    keep_s: _builtins.float
+    interval_s: _builtins.float
+    narrowing: _builtins.str
+    def __init__(
+        self,
+        *,
+        target: _builtins.str = ...,
+        through: _builtins.str = ...,
+        keep_s: _builtins.float = ...,
+        interval_s: _builtins.float = ...,
+        narrowing: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_s", b"interval_s", "keep_s", b"keep_s", "narrowing", b"narrowing", "target", b"target", "through", b"through"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupHold: _TypeAlias = BackupHold  # noqa: Y015
 
 @_typing.final
 class BackupsResponse(_message.Message):

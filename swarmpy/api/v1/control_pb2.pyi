@@ -208,11 +208,14 @@ class UpdateClusterRequest(_message.Message):
     VERSION_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
     ACCEPT_OLDER_STATE_FIELD_NUMBER: _builtins.int
+    END_DRILL_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     version: _builtins.int
     """the cluster version that was read; a mismatch fails with OUT_OF_SEQUENCE"""
     accept_older_state: _builtins.bool
     """Continue with the managers' state, although nodes have seen a newer one. `version` and `spec` are then ignored."""
+    end_drill: _builtins.bool
+    """let a restored copy run its schedules and reach the outside; `version` and `spec` are ignored"""
     @_builtins.property
     def spec(self) -> _types_pb2.ClusterSpec: ...
     def __init__(
@@ -222,10 +225,11 @@ class UpdateClusterRequest(_message.Message):
         version: _builtins.int = ...,
         spec: _types_pb2.ClusterSpec | None = ...,
         accept_older_state: _builtins.bool = ...,
+        end_drill: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "end_drill", b"end_drill", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

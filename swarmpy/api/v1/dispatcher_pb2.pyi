@@ -1083,6 +1083,7 @@ class AssignedTask(_message.Message):
     KEEPS_FILES_FIELD_NUMBER: _builtins.int
     REPORTS_IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
     FIRST_START_S_FIELD_NUMBER: _builtins.int
+    IS_CONFINED_FIELD_NUMBER: _builtins.int
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
     RESTART_FIELD_NUMBER: _builtins.int
     CHECK_CONTEXT_FIELD_NUMBER: _builtins.int
@@ -1111,6 +1112,8 @@ class AssignedTask(_message.Message):
     """the worker reports the paths that need a named volume, and waits for them"""
     first_start_s: _builtins.float
     """how long a first start on new data may take; 0 if it is a start like any other"""
+    is_confined: _builtins.bool
+    """the swarm is a drill, so the task must reach nothing outside it"""
     accepts_data: _builtins.bool
     """a user has accepted the task's half initialized volumes"""
     @_builtins.property
@@ -1152,6 +1155,7 @@ class AssignedTask(_message.Message):
         keeps_files: _builtins.bool = ...,
         reports_image_volumes: _builtins.bool = ...,
         first_start_s: _builtins.float = ...,
+        is_confined: _builtins.bool = ...,
         accepts_data: _builtins.bool = ...,
         restart: Global___LocalRestartPolicy | None = ...,
         check_context: Global___CheckContext | None = ...,
@@ -1159,7 +1163,7 @@ class AssignedTask(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["check_context", b"check_context", "health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "check_context", b"check_context", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "check_context", b"check_context", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "is_confined", b"is_confined", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -530,7 +530,7 @@ class RestoreRequest(_message.Message):
     advertise_addr: _builtins.str
     listen_addr: _builtins.str
     is_drill: _builtins.bool
-    """leave out the alert receivers"""
+    """leave out the alert receivers, run no schedules, and confine the tasks"""
     def __init__(
         self,
         *,

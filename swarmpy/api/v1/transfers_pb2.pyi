@@ -613,6 +613,7 @@ class RsyncHeader(_message.Message):
     LISTS_ALL_CHANGES_FIELD_NUMBER: _builtins.int
     RSYNC_VERSION_FIELD_NUMBER: _builtins.int
     OFFER_FIELD_NUMBER: _builtins.int
+    DATA_SINCE_FIELD_NUMBER: _builtins.int
     HAS_NO_HOLES_FIELD_NUMBER: _builtins.int
     size_bytes: _builtins.int
     """only measured if `changed_since` is 0"""
@@ -620,6 +621,8 @@ class RsyncHeader(_message.Message):
     """the sender's Unix time before this pass"""
     lists_all_changes: _builtins.bool
     """no file can change without appearing in `changed_paths`"""
+    data_since: _builtins.float
+    """when the data began, in Unix time; 0 if unknown"""
     has_no_holes: _builtins.bool
     """no file is sparse; only measured together with `size_bytes`"""
     @_builtins.property
@@ -641,11 +644,12 @@ class RsyncHeader(_message.Message):
         lists_all_changes: _builtins.bool = ...,
         rsync_version: _abc.Iterable[_builtins.int] | None = ...,
         offer: Global___DirectOffer | None = ...,
+        data_since: _builtins.float = ...,
         has_no_holes: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["offer", b"offer"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "has_no_holes", b"has_no_holes", "labels", b"labels", "lists_all_changes", b"lists_all_changes", "offer", b"offer", "rsync_version", b"rsync_version", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["checkpoint", b"checkpoint", "data_since", b"data_since", "has_no_holes", b"has_no_holes", "labels", b"labels", "lists_all_changes", b"lists_all_changes", "offer", b"offer", "rsync_version", b"rsync_version", "size_bytes", b"size_bytes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -755,10 +759,13 @@ class VolumeChunk(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     TRANSFER_ID_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
+    RECOVERS_FIELD_NUMBER: _builtins.int
     data: _builtins.bytes
     name: _builtins.str
     """this and the next fields are only in the first request of an import"""
     transfer_id: _builtins.str
+    recovers: _builtins.str
+    """instead of an archive, use this volume that was set aside on the node"""
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
         """used if the node has no such volume yet"""
@@ -770,10 +777,11 @@ class VolumeChunk(_message.Message):
         name: _builtins.str = ...,
         transfer_id: _builtins.str = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        recovers: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "labels", b"labels", "name", b"name", "transfer_id", b"transfer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "labels", b"labels", "name", b"name", "recovers", b"recovers", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

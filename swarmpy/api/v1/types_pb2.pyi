@@ -4943,6 +4943,7 @@ class Cluster(_message.Message):
     MESH_STATUS_FIELD_NUMBER: _builtins.int
     RECOVERED_AT_FIELD_NUMBER: _builtins.int
     UNPROTECTED_UNTIL_FIELD_NUMBER: _builtins.int
+    IS_DRILL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -4955,6 +4956,7 @@ class Cluster(_message.Message):
     """never included in responses"""
     recovered_at: _builtins.float
     unprotected_until: _builtins.float
+    is_drill: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ClusterSpec: ...
     @_builtins.property
@@ -4988,10 +4990,11 @@ class Cluster(_message.Message):
         mesh_status: Global___MeshStatus | None = ...,
         recovered_at: _builtins.float = ...,
         unprotected_until: _builtins.float = ...,
+        is_drill: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "is_drill", b"is_drill", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__feature_level: _TypeAlias = _typing.Literal["feature_level"]  # noqa: Y015
     _WhichOneofArgType__feature_level: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level"]  # noqa: Y015

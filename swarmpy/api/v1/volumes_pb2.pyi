@@ -296,12 +296,17 @@ Global___RemoveVolumeRequest: _TypeAlias = RemoveVolumeRequest  # noqa: Y015
 class RemoveVolumeResponse(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    KEPT_AS_FIELD_NUMBER: _builtins.int
+    kept_as: _builtins.str
+    """the name under which the volume was set aside; empty if it was deleted"""
     def __init__(
         self,
+        *,
+        kept_as: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kept_as", b"kept_as"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -318,7 +323,7 @@ class StackVolumeRequest(_message.Message):
     name: _builtins.str
     """only for RemoveOfStack"""
     name_prefix: _builtins.str
-    """leave out volumes without it; the manager sets it for deployers"""
+    """the manager sets it for deployers: leave out volumes without it, and delete none at once"""
     def __init__(
         self,
         *,

@@ -106,6 +106,9 @@ class Cluster(Model, frozen=True):
 
     `unprotected_until` (feature level 13) is the creation time of the newest service that existed when the rules for
     data and health began; 0 if they always held. The write that raises `feature_level` sets it.
+
+    `is_drill` (feature level 13) marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
+    API clears it.
     """
 
     id: str
@@ -124,6 +127,7 @@ class Cluster(Model, frozen=True):
     mesh_status: MeshStatus = MeshStatus()
     recovered_at: float = 0.0
     unprotected_until: float = 0.0
+    is_drill: bool = False
 
     @property
     def awaits_protections(self) -> bool:

@@ -8,6 +8,7 @@ from typing import Final
 
 from swarmpy.errors import not_found
 from swarmpy.model.base import Model
+from swarmpy.model.storage.backup_guard import BackupGuard
 from swarmpy.util.units import human_bytes
 
 DIRECTORY_ADVICE: Final = 'follow "Move a directory into a volume" in docs/guide/backups.md'
@@ -217,6 +218,7 @@ class BackupStatus(Model, frozen=True):
         labels: the volume's labels, which a restore sets again. They name the stack that owns the volume.
         overdue_at: the Unix time from which the lack of a newer backup is an issue.
         trial_part: which of the `TRIAL_PARTS` parts of the data the last trial restore read; 0 stands for all of them.
+        guard: (feature level 13) written only through `manager/backups/guard.py`, also in the API's transactions.
     """
 
     id: str
@@ -237,6 +239,7 @@ class BackupStatus(Model, frozen=True):
     labels: dict[str, str] = {}
     image_error: str = ""
     trial_part: int = 0
+    guard: BackupGuard | None = None
 
     @property
     def name(self) -> str:
