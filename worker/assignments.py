@@ -13,7 +13,7 @@ from swarmpy.model.networking.endpoints import PortHistory, SmokeTest
 from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.model.spec.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import FileFate, TaskState
 from swarmpy.model.storage.image_volumes import is_image_volume
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.workload.check_context import CheckContext
@@ -56,6 +56,9 @@ class Assignment(Model, frozen=True):
     (`swarmpy.model.storage.image_volumes`). `first_start_s` is how long a first start on new data may take, or 0 if it
     is a start like any other. `accepts_data` means that a user has accepted the task's half initialized volumes.
 
+    `file_fate` and `continues` pass a container's own files from one task of a replica to the next, and `acknowledged`
+    names the service's rescued files that the node may delete. See `swarmpy.worker.executor.container.kept_files`.
+
     `restart` is None unless the node may restart the task in place while it has no managers. `health` is None if a
     failed health check kills the task, as in Docker.
     """
@@ -81,6 +84,9 @@ class Assignment(Model, frozen=True):
     required_copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
     hostname: str = ""
     keeps_files: bool = False
+    file_fate: FileFate = FileFate.NONE
+    continues: str = ""
+    acknowledged: tuple[str, ...] = ()
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
@@ -145,6 +151,9 @@ class UnresolvedAssignment:
     required_copies: Mapping[str, VolumeCopy] = field(default_factory=dict)
     hostname: str = ""
     keeps_files: bool = False
+    file_fate: FileFate = FileFate.NONE
+    continues: str = ""
+    acknowledged: tuple[str, ...] = ()
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
@@ -232,6 +241,9 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         required_copies=dict(row.required_copies),
         hostname=row.hostname,
         keeps_files=row.keeps_files,
+        file_fate=row.file_fate,
+        continues=row.continues,
+        acknowledged=row.acknowledged,
         reports_image_volumes=row.reports_image_volumes,
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
@@ -277,6 +289,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         node_id=new.node_id,  # missing in records from older releases
         port_history=history or new.port_history,
         keeps_files=old.keeps_files or new.keeps_files,  # the leader stops sending this flag once the task must stop
+        file_fate=new.file_fate,
         reports_image_volumes=new.reports_image_volumes,
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,

@@ -112,6 +112,23 @@ class HealthAction(enum.IntEnum):
     KEEP = 3
 
 
+class KeptFiles(enum.IntEnum):
+    """What a replica's container holds for its next task. See `swarmpy.model.storage.written_files`."""
+
+    NONE = 0  # also if the node has not searched the container yet
+    FROM_STARTS = 1  # every file was written during a start, and none is a database
+    DATA = 2
+
+
+class FileFate(enum.IntEnum):
+    """What a node does with a container's own files once its task has stopped."""
+
+    NONE = 0  # the task is no replica, so only its databases are rescued
+    KEEP = 1  # they wait for the replica's next task
+    RESCUE = 2  # the replica has left them behind; they are rescued if they include data
+    DISCARD = 3  # the replica was updated or removed, so only its databases are rescued
+
+
 class RestartCondition(enum.IntEnum):
     ANY = 0
     ON_FAILURE = 1

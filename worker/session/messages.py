@@ -14,7 +14,7 @@ from swarmpy.model.logs.search import LogContext
 from swarmpy.model.networking.endpoints import PortHistory
 from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.model.networking.network_keys import KeyRing, NetworkKey
-from swarmpy.model.states import NodeRole, TaskState
+from swarmpy.model.states import FileFate, NodeRole, TaskState
 from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.model.workload.check_context import CheckContext
 from swarmpy.model.workload.health_policy import HealthPolicy
@@ -84,6 +84,9 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         required_copies={name: from_proto(copy, VolumeCopy) for name, copy in task.required_copies.items()},
         hostname=task.hostname,
         keeps_files=task.keeps_files,
+        file_fate=FileFate(task.file_fate),
+        continues=task.continues,
+        acknowledged=tuple(task.acknowledged),
         reports_image_volumes=task.reports_image_volumes,
         first_start_s=task.first_start_s,
         accepts_data=task.accepts_data,

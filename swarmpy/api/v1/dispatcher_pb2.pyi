@@ -1081,6 +1081,9 @@ class AssignedTask(_message.Message):
     REQUIRED_COPIES_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     KEEPS_FILES_FIELD_NUMBER: _builtins.int
+    FILE_FATE_FIELD_NUMBER: _builtins.int
+    CONTINUES_FIELD_NUMBER: _builtins.int
+    ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     REPORTS_IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
     FIRST_START_S_FIELD_NUMBER: _builtins.int
     IS_CONFINED_FIELD_NUMBER: _builtins.int
@@ -1108,6 +1111,9 @@ class AssignedTask(_message.Message):
     """replaces the default hostname"""
     keeps_files: _builtins.bool
     """report and keep the data that the task writes outside its volumes"""
+    file_fate: _types_pb2.FileFate.ValueType
+    continues: _builtins.str
+    """the earlier task whose container's files this task gets, if the node has them"""
     reports_image_volumes: _builtins.bool
     """the worker reports the paths that need a named volume, and waits for them"""
     first_start_s: _builtins.float
@@ -1125,6 +1131,10 @@ class AssignedTask(_message.Message):
     @_builtins.property
     def required_copies(self) -> _containers.MessageMap[_builtins.str, Global___VolumeCopy]:
         """by volume name or directory: the data without which the task must not start"""
+
+    @_builtins.property
+    def acknowledged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the service's rescues that may be deleted and, for a job, the paths whose rescues may"""
 
     @_builtins.property
     def restart(self) -> Global___LocalRestartPolicy:
@@ -1153,6 +1163,9 @@ class AssignedTask(_message.Message):
         required_copies: _abc.Mapping[_builtins.str, Global___VolumeCopy] | None = ...,
         hostname: _builtins.str = ...,
         keeps_files: _builtins.bool = ...,
+        file_fate: _types_pb2.FileFate.ValueType = ...,
+        continues: _builtins.str = ...,
+        acknowledged: _abc.Iterable[_builtins.str] | None = ...,
         reports_image_volumes: _builtins.bool = ...,
         first_start_s: _builtins.float = ...,
         is_confined: _builtins.bool = ...,
@@ -1163,7 +1176,7 @@ class AssignedTask(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["check_context", b"check_context", "health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "check_context", b"check_context", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "is_confined", b"is_confined", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "acknowledged", b"acknowledged", "check_context", b"check_context", "continues", b"continues", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "file_fate", b"file_fate", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "is_confined", b"is_confined", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -145,6 +145,7 @@ class Service(Model, frozen=True):
         `data_left_behind` (the latest case, which becomes an event): the dispatcher.
         `retry_revision`, `release_request`, `member_override`: the API.
         `acknowledged_files` (the paths at which unsaved files are no issue): the API.
+        `acknowledged_rescues` (the `UnsavedFiles.rescue_id` of rescues that nodes may delete): the API.
         `has_acknowledged_protections` (feature level 13; see `swarmpy.model.deploys.protection_changes`): the API.
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
@@ -183,6 +184,7 @@ class Service(Model, frozen=True):
     member_override: MemberOverride | None = None
     has_safe_defaults: bool = False
     acknowledged_files: tuple[str, ...] = ()
+    acknowledged_rescues: tuple[str, ...] = ()
     image_volumes: tuple[str, ...] = ()
     verdict: VersionVerdict | None = None
     baseline: Baseline | None = None

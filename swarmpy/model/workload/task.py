@@ -8,7 +8,7 @@ import msgspec
 from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import HostPort, TargetPort, Transport
 from swarmpy.model.networking.network import NetworkAddress
-from swarmpy.model.states import HealthAction, TaskState
+from swarmpy.model.states import HealthAction, KeptFiles, TaskState
 from swarmpy.model.workload.service import version_id
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.smoke_test import SmokeTestResult, compare_statuses, describe_previous
@@ -88,6 +88,9 @@ class TaskStatus(Model, frozen=True):
     still STARTING, that traffic comes only from other tasks.
     `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not passed their
     check in time; a new task inherits it. See `swarmpy.model.workload.health_policy`.
+
+    `kept_files` tells whether the container has files for the replica's next task. It is current when the task has
+    stopped or is unhealthy. For any other running task, it may be a minute old.
     """
 
     state: TaskState
@@ -115,6 +118,7 @@ class TaskStatus(Model, frozen=True):
     health_action: HealthAction = HealthAction.FAIL
     is_last_resort: bool = False
     missed_deadlines: int = 0
+    kept_files: KeptFiles = KeptFiles.NONE
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -176,7 +180,8 @@ class Task(Model, frozen=True):
     this history and to the restart fields, so that the row looks like that of a replacement.
 
     The orchestrator sets `follows_unhealthy` if a health check has given the replica a new task, and none has been
-    ready since.
+    ready since. It also writes `continues`, the earlier task whose container's files this task gets if both are on one
+    node, and `is_left_behind`, for a task that it stops while the task's node is down.
     """
 
     id: str
@@ -229,6 +234,9 @@ class Task(Model, frozen=True):
     is_last_resort: bool = False
     missed_deadlines: int = 0
     follows_unhealthy: bool = False
+    kept_files: KeptFiles = KeptFiles.NONE
+    continues: str = ""
+    is_left_behind: bool = False
 
     @property
     def status(self) -> TaskStatus:
@@ -258,6 +266,7 @@ class Task(Model, frozen=True):
             health_action=self.health_action,
             is_last_resort=self.is_last_resort,
             missed_deadlines=self.missed_deadlines,
+            kept_files=self.kept_files,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -288,6 +297,7 @@ class Task(Model, frozen=True):
             health_action=status.health_action,
             is_last_resort=status.is_last_resort,
             missed_deadlines=status.missed_deadlines,
+            kept_files=status.kept_files,
         )
 
     @property
