@@ -55,6 +55,7 @@ _MAX_LISTED_LENGTH: Final = 1000
 _TABLES: Final[Mapping[ExceptionKind, Table[Any]]] = {
     ExceptionKind.NETWORK: NETWORKS,
     ExceptionKind.SECRET: SECRETS,
+    ExceptionKind.AUTH: SERVICES,
     ExceptionKind.CONFIG: CONFIGS,
 }
 _CHECKED_TABLES: Final = tuple(table for table in TABLES if table.scope is Scope.STACK)

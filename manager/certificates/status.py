@@ -13,6 +13,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.certificate import Certificate
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_status import CertificateState, CertificateStatus, RouteStatus
+from swarmpy.model.workload.masking import HIDDEN
 from swarmpy.security.server_certificates import format_time
 
 SET_DNS_PROVIDER: Final = "`swarmpy swarm update --acme-dns PROVIDER --acme-dns-zone ZONE --acme-dns-secret SECRET`"
@@ -25,7 +26,12 @@ def route_statuses(view: StoreView, now: float) -> tuple[RouteStatus, ...]:
     """Return all routes with their certificates, in order of host and path. `with_ready_tasks` adds their tasks."""
     certificates = HostCertificates(view)
     return tuple(
-        RouteStatus(service.id, service.name, route, certificates=certificate_statuses(certificates, route, now))
+        RouteStatus(
+            service.id,
+            service.name,
+            route.with_hidden_values(HIDDEN),
+            certificates=certificate_statuses(certificates, route, now),
+        )
         for service, route in sorted(all_routes(view), key=lambda pair: (pair[1].host, pair[1].path))
     )
 

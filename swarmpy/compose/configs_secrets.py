@@ -221,6 +221,7 @@ def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
     containers = [spec.task.container for spec in specs]
     used = {("secrets", secret.source) for container in containers for secret in container.secrets}
     used |= {("secrets", name) for spec in specs for route in spec.routes for name in route.secret_names}
+    used |= {("configs", name) for spec in specs for route in spec.routes for name in route.config_names}
     return used | {("configs", config.source) for container in containers for config in container.configs}
 
 

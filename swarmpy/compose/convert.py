@@ -45,14 +45,13 @@ from swarmpy.compose.service.container import (
     replace_fields,
 )
 from swarmpy.compose.service.extensions import (
-    check_route_conflicts,
     parse_autoscaling,
     parse_backup,
     parse_rollout_policy,
-    parse_routes,
 )
 from swarmpy.compose.service.mode import force_stop_first, omitted_settings, parse_service_mode
 from swarmpy.compose.service.ports import check_port_conflicts, parse_ports
+from swarmpy.compose.service.routes import check_route_conflicts, parse_routes
 from swarmpy.compose.service.shorthands import RESTART_CONDITIONS, expand_shorthands
 from swarmpy.compose.service.volumes import parse_stack_volumes
 from swarmpy.compose.unquoted_scalars import unquoted_number_warnings
@@ -287,8 +286,9 @@ def _convert_service(
     labels = diagnostics.read(deploy, "labels", f"{path}.deploy", values.labels) or {}
     mode = diagnostics.read(deploy, "endpoint_mode", f"{path}.deploy", _parse_endpoint_mode)
     task = _convert_task(node, path, context, source_keys, diagnostics)
+    full_names = {short: f"{context.stack}_{short}" for short in context.services}
     spec = ServiceSpec(
-        name=f"{context.stack}_{name}",
+        name=full_names[name],
         labels={
             **labels,
             STACK_LABEL: context.stack,
@@ -303,7 +303,7 @@ def _convert_service(
             child_mapping(deploy, "rollback_config"), f"{path}.deploy.rollback_config", diagnostics
         ),
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
-        routes=parse_routes(extension, path, context.data["secrets"], diagnostics),
+        routes=parse_routes(extension, path, context.data, full_names, diagnostics),
         release=parse_rollout_policy(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),

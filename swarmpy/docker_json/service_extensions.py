@@ -6,6 +6,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route_options import DEFAULT_REDIRECT_STATUS, ForwardAuthSpec, RateLimitSpec, RedirectSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.rollout import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
@@ -121,6 +122,7 @@ def parse_backup_document(fields: JsonObject) -> BackupPolicy | None:
 
 
 def route_document(route: RouteSpec) -> Document:
+    limit, auth = route.rate_limit, route.forward_auth
     return OmitEmptyDocument(
         {"Host": route.host, "Path": route.path, "Port": route.port, "TLS": route.tls_setting},
         StripPrefix=route.strip_prefix,
@@ -134,10 +136,20 @@ def route_document(route: RouteSpec) -> Document:
         Scheme="https" if route.backend_tls else "",
         DisableHTTP2=not route.http2,
         KeepRedirects=route.keep_redirects,
+        RequestHeaders=list(route.request_headers),
+        ResponseHeaders=list(route.response_headers),
+        Compress=route.compress,
+        Redirects=[{"Source": item.source, "Target": item.target, "Status": item.status} for item in route.redirects],
+        RateLimit=limit and {"Requests": limit.requests, "Period": to_nanoseconds(limit.period_s)},
+        ErrorPage=route.error_page,
+        MaintenancePage=route.maintenance_page,
+        ForwardAuth=auth and {"Service": auth.service, "Port": auth.port, "Path": auth.path},
+        AuthHeaders=list(route.auth_headers),
     )
 
 
 def parse_route_document(row: JsonObject) -> RouteSpec:
+    limit, auth = row.get_object("RateLimit"), row.get_object("ForwardAuth")
     return RouteSpec(
         host=normalize_host(row.get_str("Host")),
         path=normalize_path(row.get_str("Path")),
@@ -154,6 +166,24 @@ def parse_route_document(row: JsonObject) -> RouteSpec:
         **parse_scheme(row.get_str("Scheme") or "http"),
         http2=not row.get_bool("DisableHTTP2"),
         keep_redirects=row.get_bool("KeepRedirects"),
+        request_headers=row.get_strings("RequestHeaders"),
+        response_headers=row.get_strings("ResponseHeaders"),
+        compress=row.get_bool("Compress"),
+        redirects=tuple(
+            RedirectSpec(
+                item.get_str("Source"), item.get_str("Target"), item.get_int("Status", DEFAULT_REDIRECT_STATUS)
+            )
+            for item in row.get_objects("Redirects")
+        ),
+        rate_limit=RateLimitSpec(limit.get_int("Requests"), round(limit.get_seconds("Period", 1))) if limit else None,
+        error_page=row.get_str("ErrorPage"),
+        maintenance_page=row.get_str("MaintenancePage"),
+        forward_auth=(
+            ForwardAuthSpec(auth.get_str("Service"), auth.get_int("Port"), auth.get_str("Path") or "/")
+            if auth
+            else None
+        ),
+        auth_headers=row.get_strings("AuthHeaders"),
     )
 
 

@@ -1,10 +1,13 @@
 """The route syntax of flags and stack files: `HOST[/PATH]:PORT[,OPTION[=VALUE]...]`.
 
+An option whose value has a comma is written in double quotes, as in CSV.
+
 Parsing only normalizes; `swarmpy.model.validate.routes` has the rules.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Any, Final
@@ -14,12 +17,14 @@ from msgspec.structs import replace
 from swarmpy.errors import invalid
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.states import enum_name
+from swarmpy.parsing import route_options
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.util import units
 
 DEFAULT_HSTS_S: Final = 365 * 86400.0
-LIST_OPTIONS: Final = ("redirect-from", "allow")
+LIST_OPTIONS: Final = ("redirect-from", "allow", "request-header", "response-header", "redirect", "auth-header")
 """The options that may be repeated."""
+_OPTION: Final = re.compile(r',(?:"((?:[^"]|"")*)"(?=,|$)|([^,]*))')
 
 RouteFields = dict[str, Any]
 """The `RouteSpec` fields that a user has set."""
@@ -94,9 +99,20 @@ _OPTIONS: Final[Mapping[str, Callable[[Sequence[str]], RouteFields]]] = {
     "scheme": lambda texts: parse_scheme(texts[0]),
     "http2": lambda texts: {"http2": parse_bool(texts[0])},
     "keep-redirects": lambda texts: {"keep_redirects": parse_bool(texts[0])},
+    "request-header": lambda texts: {"request_headers": tuple(map(route_options.parse_header, filter(None, texts)))},
+    "response-header": lambda texts: {"response_headers": tuple(map(route_options.parse_header, filter(None, texts)))},
+    "compress": lambda texts: {"compress": parse_bool(texts[0])},
+    "redirect": lambda texts: {"redirects": tuple(map(route_options.parse_redirect, filter(None, texts)))},
+    "rate-limit": lambda texts: {"rate_limit": route_options.parse_rate_limit(texts[0])},
+    "error-page": lambda texts: {"error_page": texts[0]},
+    "maintenance-page": lambda texts: {"maintenance_page": texts[0]},
+    "forward-auth": lambda texts: (
+        {"forward_auth": route_options.parse_forward_auth(texts[0])} | ({} if texts[0] else {"auth_headers": ()})
+    ),
+    "auth-header": lambda texts: {"auth_headers": tuple(filter(None, texts))},
 }
 OPTION_NAMES: Final = tuple(_OPTIONS)
-_SWITCHES: Final = ("strip-prefix", "hsts", "maintenance", "sticky", "http2", "keep-redirects")
+_SWITCHES: Final = ("strip-prefix", "hsts", "maintenance", "sticky", "http2", "keep-redirects", "compress")
 """The options that need no value."""
 
 
@@ -111,7 +127,8 @@ def parse_option(name: str, texts: Sequence[str]) -> RouteFields:
 
 def parse_route(text: str) -> RouteFields:
     """Parse a route into the fields that it sets, which always include `host`, `path` and `port`."""
-    first, *options = text.split(",")
+    first = text.partition(",")[0]
+    options = [quoted.replace('""', '"') or plain for quoted, plain in _OPTION.findall(text, len(first))]
     address, _, port = first.rpartition(":")
     if not address or not units.is_whole_number(port):
         raise invalid("use HOST[/PATH]:PORT with the port that the tasks listen on, such as shop.example.com/api:8000")
@@ -121,6 +138,11 @@ def parse_route(text: str) -> RouteFields:
         name, equals, value = option.partition("=")
         if not equals and name in _OPTIONS and name not in _SWITCHES:
             raise invalid(f"the option {name} needs a value: use {name}=VALUE")
+        if name not in _OPTIONS and not {"request-header", "response-header", "redirect"}.isdisjoint(values):
+            raise invalid(
+                f'unknown route option "{name[:40]}": if it is part of a value with a comma, put that option in double '
+                'quotes, as in "response-header=Cache-Control: no-cache, private"'
+            )
         values.setdefault(name, []).append(value if equals else "true")
     fields: RouteFields = {"host": host, "path": path, "port": int(port)}
     for name, texts in values.items():
@@ -161,8 +183,31 @@ def format_options(route: RouteSpec) -> list[str]:
         route.timeout_s and f"timeout={units.format_duration(route.timeout_s)}",
         route.maintenance and "maintenance",
         *route.extra_options,
+        *(f"request-header={route_options.format_header(entry)}" for entry in route.request_headers),
+        *(f"response-header={route_options.format_header(entry)}" for entry in route.response_headers),
+        *(f"redirect={redirect}" for redirect in route.redirects),
+        route.rate_limit and f"rate-limit={route.rate_limit}",
+        route.error_page and f"error-page={route.error_page}",
+        route.maintenance_page and f"maintenance-page={route.maintenance_page}",
+        route.forward_auth and f"forward-auth={route.forward_auth}",
+        *(f"auth-header={name}" for name in route.auth_headers),
     )
-    return [str(option) for option in options if option]
+    return [_quote(str(option)) for option in options if option]
+
+
+def _quote(option: str) -> str:
+    return '"{}"'.format(option.replace('"', '""')) if "," in option else option
+
+
+def summarize_options(route: RouteSpec) -> list[str]:
+    """Return `format_options` for a table, with only the numbers of the headers and redirects."""
+    counts = {"request header": route.request_headers, "response header": route.response_headers}
+    counted = (*counts.items(), ("redirect", route.redirects))
+    short = replace(route, request_headers=(), response_headers=(), redirects=(), auth_headers=())
+    return [
+        *format_options(short),
+        *(f"{len(items)} {noun}{'s' * (len(items) > 1)}" for noun, items in counted if items),
+    ]
 
 
 def format_route(route: RouteSpec) -> str:

@@ -1872,6 +1872,15 @@ class RouteSpec(_message.Message):
     BACKEND_TLS_FIELD_NUMBER: _builtins.int
     HTTP2_FIELD_NUMBER: _builtins.int
     KEEP_REDIRECTS_FIELD_NUMBER: _builtins.int
+    REQUEST_HEADERS_FIELD_NUMBER: _builtins.int
+    RESPONSE_HEADERS_FIELD_NUMBER: _builtins.int
+    COMPRESS_FIELD_NUMBER: _builtins.int
+    REDIRECTS_FIELD_NUMBER: _builtins.int
+    RATE_LIMIT_FIELD_NUMBER: _builtins.int
+    ERROR_PAGE_FIELD_NUMBER: _builtins.int
+    MAINTENANCE_PAGE_FIELD_NUMBER: _builtins.int
+    FORWARD_AUTH_FIELD_NUMBER: _builtins.int
+    AUTH_HEADERS_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     port: _builtins.int
     path: _builtins.str
@@ -1886,10 +1895,25 @@ class RouteSpec(_message.Message):
     backend_tls: _builtins.bool
     http2: _builtins.bool
     keep_redirects: _builtins.bool
+    compress: _builtins.bool
+    error_page: _builtins.str
+    maintenance_page: _builtins.str
     @_builtins.property
     def redirect_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def request_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def response_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def redirects(self) -> _containers.RepeatedCompositeFieldContainer[Global___RedirectSpec]: ...
+    @_builtins.property
+    def rate_limit(self) -> Global___RateLimitSpec: ...
+    @_builtins.property
+    def forward_auth(self) -> Global___ForwardAuthSpec: ...
+    @_builtins.property
+    def auth_headers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -1909,10 +1933,19 @@ class RouteSpec(_message.Message):
         backend_tls: _builtins.bool = ...,
         http2: _builtins.bool | None = ...,
         keep_redirects: _builtins.bool = ...,
+        request_headers: _abc.Iterable[_builtins.str] | None = ...,
+        response_headers: _abc.Iterable[_builtins.str] | None = ...,
+        compress: _builtins.bool = ...,
+        redirects: _abc.Iterable[Global___RedirectSpec] | None = ...,
+        rate_limit: Global___RateLimitSpec | None = ...,
+        error_page: _builtins.str = ...,
+        maintenance_page: _builtins.str = ...,
+        forward_auth: Global___ForwardAuthSpec | None = ...,
+        auth_headers: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "http2", b"http2", "path", b"path"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "forward_auth", b"forward_auth", "http2", b"http2", "path", b"path", "rate_limit", b"rate_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "allow", b"allow", "backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "host", b"host", "hsts_s", b"hsts_s", "http2", b"http2", "keep_redirects", b"keep_redirects", "maintenance", b"maintenance", "path", b"path", "port", b"port", "redirect_from", b"redirect_from", "sticky", b"sticky", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "allow", b"allow", "auth_headers", b"auth_headers", "backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "compress", b"compress", "error_page", b"error_page", "forward_auth", b"forward_auth", "host", b"host", "hsts_s", b"hsts_s", "http2", b"http2", "keep_redirects", b"keep_redirects", "maintenance", b"maintenance", "maintenance_page", b"maintenance_page", "path", b"path", "port", b"port", "rate_limit", b"rate_limit", "redirect_from", b"redirect_from", "redirects", b"redirects", "request_headers", b"request_headers", "response_headers", b"response_headers", "sticky", b"sticky", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__http2: _TypeAlias = _typing.Literal["http2"]  # noqa: Y015
     _WhichOneofArgType__http2: _TypeAlias = _typing.Literal["_http2", b"_http2"]  # noqa: Y015
@@ -1924,6 +1957,84 @@ class RouteSpec(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
 
 Global___RouteSpec: _TypeAlias = RouteSpec  # noqa: Y015
+
+@_typing.final
+class RedirectSpec(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    STATUS_FIELD_NUMBER: _builtins.int
+    source: _builtins.str
+    target: _builtins.str
+    status: _builtins.int
+    def __init__(
+        self,
+        *,
+        source: _builtins.str = ...,
+        target: _builtins.str = ...,
+        status: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_status", b"_status", "status", b"status"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_status", b"_status", "source", b"source", "status", b"status", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__status: _TypeAlias = _typing.Literal["status"]  # noqa: Y015
+    _WhichOneofArgType__status: _TypeAlias = _typing.Literal["_status", b"_status"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__status) -> _WhichOneofReturnType__status | None: ...
+
+Global___RedirectSpec: _TypeAlias = RedirectSpec  # noqa: Y015
+
+@_typing.final
+class RateLimitSpec(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUESTS_FIELD_NUMBER: _builtins.int
+    PERIOD_S_FIELD_NUMBER: _builtins.int
+    requests: _builtins.int
+    period_s: _builtins.int
+    def __init__(
+        self,
+        *,
+        requests: _builtins.int = ...,
+        period_s: _builtins.int | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_period_s", b"_period_s", "period_s", b"period_s"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_period_s", b"_period_s", "period_s", b"period_s", "requests", b"requests"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__period_s: _TypeAlias = _typing.Literal["period_s"]  # noqa: Y015
+    _WhichOneofArgType__period_s: _TypeAlias = _typing.Literal["_period_s", b"_period_s"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__period_s) -> _WhichOneofReturnType__period_s | None: ...
+
+Global___RateLimitSpec: _TypeAlias = RateLimitSpec  # noqa: Y015
+
+@_typing.final
+class ForwardAuthSpec(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVICE_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    service: _builtins.str
+    port: _builtins.int
+    path: _builtins.str
+    def __init__(
+        self,
+        *,
+        service: _builtins.str = ...,
+        port: _builtins.int = ...,
+        path: _builtins.str | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "path", b"path"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_path", b"_path", "path", b"path", "port", b"port", "service", b"service"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__path: _TypeAlias = _typing.Literal["path"]  # noqa: Y015
+    _WhichOneofArgType__path: _TypeAlias = _typing.Literal["_path", b"_path"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__path) -> _WhichOneofReturnType__path | None: ...
+
+Global___ForwardAuthSpec: _TypeAlias = ForwardAuthSpec  # noqa: Y015
 
 @_typing.final
 class UpdateHook(_message.Message):

@@ -15,7 +15,7 @@ from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.cluster.clock_offsets import CLOCK_FIX
 from swarmpy.model.networking.route import LETS_ENCRYPT_DIRECTORY, EdgeSpec
 from swarmpy.model.networking.route_status import RouteStatus
-from swarmpy.parsing.routes import format_options
+from swarmpy.parsing.routes import summarize_options
 from swarmpy.util import units
 
 if TYPE_CHECKING:
@@ -213,5 +213,5 @@ def _row(status: RouteStatus, now: float) -> dict[str, Any]:
         "ExpiresAt": format_timestamp(expires_at) if expires_at else "",
         "Wildcard": certificate.wildcard if certificate else "",
         "Problem": "; ".join(problems),
-        "Options": ",".join(format_options(spec)),
+        "Options": ",".join(summarize_options(spec)),
     }

@@ -69,7 +69,9 @@ ROUTE_FLAG: Final = Flag(
     "ROUTE",
     "HTTPS route: HOST[/PATH]:PORT[,OPTION...], with the options tls=MODE, strip-prefix, redirect-from=HOST, "
     "allow=CIDR, basic-auth=SECRET, hsts[=DURATION], timeout=DURATION, maintenance, sticky, scheme=https, "
-    "http2=false and keep-redirects",
+    "http2=false, keep-redirects, request-header=NAME:VALUE, response-header=NAME:VALUE, compress, "
+    "redirect=FROM TO [STATUS], rate-limit=N/s|m|h, error-page=CONFIG, maintenance-page=CONFIG, "
+    "forward-auth=SERVICE:PORT[/PATH] and auth-header=NAME",
     many=True,
 )
 TLS_FLAG: Final = Flag(

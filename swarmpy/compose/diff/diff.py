@@ -100,6 +100,9 @@ def _masked(values: tuple[str, ...], field: str, spec: ServiceSpec) -> tuple[str
             for mount in spec.task.container.mounts
         }
         return tuple(_format_item(masked[value], {}) for value in values)
+    if field == "routes":
+        routes = {format_route(route): route for route in spec.routes}
+        return tuple(format_route(routes[value].with_hidden_values(HIDDEN)) for value in values)
     row = fields_by_path().get(_BACKUP_COMMANDS.get(field) or field.partition("[")[0])
     # A field that is not in the table of spec fields is a whole policy, formatted as one string.
     if row is None or row.sensitivity in (Sensitivity.PUBLIC, Sensitivity.PRIVATE):

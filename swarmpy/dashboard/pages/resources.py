@@ -19,7 +19,7 @@ from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup import BackupState
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import Service
-from swarmpy.parsing.routes import format_options
+from swarmpy.parsing.routes import summarize_options
 
 MAX_CONFIG_BYTES_SHOWN: Final = 64 * 1024
 MAX_TRANSFERS_SHOWN: Final = 10
@@ -49,7 +49,8 @@ def _users(mirror: ClusterMirror, references: Callable[[ServiceSpec], Iterable[s
 
 
 def _config_names(spec: ServiceSpec) -> Iterator[str]:
-    return (config.source for config in spec.task.container.configs)
+    yield from (config.source for config in spec.task.container.configs)
+    yield from (name for route in spec.routes for name in route.config_names)
 
 
 def _secret_names(spec: ServiceSpec) -> Iterator[str]:
@@ -176,6 +177,6 @@ def route_list(view: PageContext) -> Page:
         "shown": shown,
         "tones": _CERTIFICATE_TONES,
         "route_url": route_url,
-        "format_options": format_options,
+        "summarize_options": summarize_options,
     }
     return Page("routes.html", "Routes", values)

@@ -31,6 +31,7 @@ class ExceptionKind(enum.StrEnum):
     VOLUME = "volume"
     SECRET = "secret"
     CONFIG = "config"
+    AUTH = "auth"
     CAP = "cap"
     SYSCTL = "sysctl"
     DEVICE = "device"
@@ -163,6 +164,7 @@ _SYNTAXES: Final[Mapping[str, _Syntax]] = {
         (ExceptionKind.NETWORK, ExceptionKind.VOLUME, ExceptionKind.SECRET, ExceptionKind.CONFIG, ExceptionKind.SYSCTL),
         _NAMES,
     ),
+    ExceptionKind.AUTH: _NAMES,
     **dict.fromkeys(
         (ExceptionKind.RESOURCE, ExceptionKind.RUNTIME, ExceptionKind.LOG_DRIVER, ExceptionKind.VOLUME_DRIVER), _NAMES
     ),

@@ -40,7 +40,7 @@ class Neighbors(Protocol):
     """The lookups in the cluster's state that are needed to decide what belongs to a stack."""
 
     def find(self, kind: ExceptionKind, ref: str) -> tuple[str, str] | None:
-        """Return the name and the stack of a network, secret or config, given by name or id; None if it is missing."""
+        """Return the name and the stack of a network, secret, config or auth service; None if it is missing."""
 
     def is_taken(self, name: str) -> bool:
         """Return whether a name with the stack's prefix belongs to another stack, as `shop_eu_db` does to `shop_eu`."""
@@ -111,6 +111,10 @@ class StackAccess:
         for number, route in enumerate(spec.routes):
             for name in route.secret_names:
                 yield from self._object_needs(f"routes[{number}]", ExceptionKind.SECRET, name)
+            for name in route.config_names:
+                yield from self._object_needs(f"routes[{number}]", ExceptionKind.CONFIG, name)
+            if route.forward_auth:  # the auth service gets the users' cookies, and the route's tasks get its verdict
+                yield from self._object_needs(f"routes[{number}]", ExceptionKind.AUTH, route.forward_auth.service)
         for number, attachment in enumerate(spec.task.networks):
             if attachment.target in PREDEFINED:
                 continue
@@ -156,7 +160,8 @@ class StackAccess:
 
     def _object_needs(self, path: str, kind: ExceptionKind, ref: str) -> Iterator[NeededException]:
         if name := self._foreign_name(kind, ref):
-            yield NeededException(path, f"the {kind} {name} outside the stack", kind, name)
+            noun = "auth service" if kind is ExceptionKind.AUTH else kind
+            yield NeededException(path, f"the {noun} {name} outside the stack", kind, name)
 
     def _dns_name_needs(
         self, path: str, spec: ServiceSpec, text: str, *, is_private: bool

@@ -32,6 +32,10 @@ def _admits_more(present: RouteSpec, restored: RouteSpec) -> bool:
 RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
     "allow": _admits_more,
     "basic_auth": lambda present, restored: present.basic_auth not in ("", restored.basic_auth),
+    "forward_auth": lambda present, restored: present.forward_auth not in (None, restored.forward_auth),
+    "auth_headers": lambda present, restored: (
+        bool(present.forward_auth) and present.auth_headers != restored.auth_headers
+    ),
     "maintenance": lambda present, restored: present.maintenance and not restored.maintenance,
     "hsts_s": lambda present, restored: bool(present.hsts_s) and not restored.hsts_s,
 }

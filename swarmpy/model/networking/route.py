@@ -3,7 +3,10 @@
 import enum
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.model.base import Model
+from swarmpy.model.networking.route_options import ForwardAuthSpec, RateLimitSpec, RedirectSpec, split_header
 
 LETS_ENCRYPT_DIRECTORY: Final = "https://acme-v02.api.letsencrypt.org/directory"
 
@@ -30,6 +33,10 @@ class RouteSpec(Model, frozen=True):
 
     With `sticky`, a cookie keeps each client on one task. With `backend_tls`, the tasks speak HTTPS. If any route of a
     host has `http2` off, its clients use HTTP/1.1. With `keep_redirects`, `strip_prefix` changes only requests.
+
+    `request_headers` and `response_headers` have `NAME=VALUE` entries, in which an empty value removes the header.
+    `error_page` and `maintenance_page` name configs with HTML. `auth_headers` are copied from the response of
+    `forward_auth` to the request; if there are none, `IDENTITY_HEADERS` are.
     """
 
     host: str
@@ -48,6 +55,15 @@ class RouteSpec(Model, frozen=True):
     backend_tls: bool = False
     http2: bool = True
     keep_redirects: bool = False
+    request_headers: tuple[str, ...] = ()
+    response_headers: tuple[str, ...] = ()
+    compress: bool = False
+    redirects: tuple[RedirectSpec, ...] = ()
+    rate_limit: RateLimitSpec | None = None
+    error_page: str = ""
+    maintenance_page: str = ""
+    forward_auth: ForwardAuthSpec | None = None
+    auth_headers: tuple[str, ...] = ()
 
     @property
     def address(self) -> str:
@@ -76,12 +92,27 @@ class RouteSpec(Model, frozen=True):
             "scheme=https": self.backend_tls,
             "http2=false": not self.http2,
             "keep-redirects": self.keep_redirects,
+            "compress": self.compress,
         }
         return tuple(text for text, is_set in options.items() if is_set)
 
     @property
     def secret_names(self) -> tuple[str, ...]:
         return tuple(name for name in (self.tls_secret, self.basic_auth) if name)
+
+    @property
+    def config_names(self) -> tuple[str, ...]:
+        return tuple(name for name in (self.error_page, self.maintenance_page) if name)
+
+    @property
+    def is_restricted(self) -> bool:
+        """Whether the route admits only some clients."""
+        return bool(self.allow or self.basic_auth or self.forward_auth)
+
+    def with_hidden_values(self, placeholder: str) -> "RouteSpec":
+        """Return the route without the values of its request headers, which may be passwords."""
+        headers = map(split_header, self.request_headers)
+        return replace(self, request_headers=tuple(f"{name}={value and placeholder}" for name, value in headers))
 
     def covers(self, path: str) -> bool:
         """Return whether a request's path is the route's path or below it."""

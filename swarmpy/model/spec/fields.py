@@ -23,6 +23,7 @@ from typing import Any, Final, NamedTuple
 import msgspec
 
 from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route_options import ForwardAuthSpec, RateLimitSpec, RedirectSpec
 from swarmpy.model.spec import service_spec as spec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
@@ -310,6 +311,29 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("backend_tls", "--route scheme=https", ".scheme", "Scheme", FREE, PRIVATE),
         Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE),
         Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE),
+        Field("request_headers", "--route request-header", ".request_headers", "RequestHeaders", FREE, ENVIRONMENT, level=13),
+        Field("response_headers", "--route response-header", ".response_headers", "ResponseHeaders", FREE, PRIVATE, level=13),
+        Field("compress", "--route compress", ".compress", "Compress", FREE, PRIVATE, level=13),
+        Field("redirects", "--route redirect", ".redirects", "Redirects", FREE, PRIVATE, level=13),
+        Field("rate_limit", "--route rate-limit", ".rate_limit", "RateLimit", FREE, PRIVATE, level=13),
+        Field("error_page", "--route error-page", ".error_page", "ErrorPage", CHECKED, PRIVATE, level=13),
+        Field("maintenance_page", "--route maintenance-page", ".maintenance_page", "MaintenancePage", CHECKED, PRIVATE, level=13),
+        Field("forward_auth", "--route forward-auth", ".forward_auth", "ForwardAuth", FREE, PRIVATE, level=13),
+        Field("auth_headers", "--route auth-header", ".auth_headers", "AuthHeaders", FREE, PRIVATE, level=13),
+    ),
+    RedirectSpec: (
+        Field("source", "--route redirect", ".", "Source", FREE, PRIVATE),
+        Field("target", "--route redirect", ".", "Target", FREE, PRIVATE),
+        Field("status", "--route redirect", ".", "Status", FREE, PRIVATE),
+    ),
+    RateLimitSpec: (
+        Field("requests", "--route rate-limit", ".", "Requests", FREE, PRIVATE),
+        Field("period_s", "--route rate-limit", ".", "Period", FREE, PRIVATE),
+    ),
+    ForwardAuthSpec: (
+        Field("service", "--route forward-auth", ".", "Service", CHECKED, PRIVATE),
+        Field("port", "--route forward-auth", ".", "Port", FREE, PRIVATE),
+        Field("path", "--route forward-auth", ".", "Path", FREE, PRIVATE),
     ),
     RolloutPolicy: (
         Field("deadline_s", "--update-deadline", ".deadline", "Deadline", FREE, PRIVATE, LIVE),

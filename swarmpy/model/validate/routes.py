@@ -16,6 +16,7 @@ from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate.names import check_config_or_secret_name
+from swarmpy.model.validate.route_options import check_options
 from swarmpy.model.workload.route_claims import RouteClaims
 from swarmpy.util import units
 
@@ -90,6 +91,7 @@ def _check_route(path: str, route: RouteSpec) -> Iterator[Problem]:
     yield from _check_tls(f"{path}.tls", route)
     yield from _check_redirects(f"{path}.redirect_from", route)
     yield from _check_networks(f"{path}.allow", route.allow)
+    yield from check_options(path, route)
     if route.basic_auth:
         yield from check_config_or_secret_name(f"{path}.basic_auth", route.basic_auth, "secret")
     for field, seconds, max_s in (("hsts_s", route.hsts_s, MAX_HSTS_S), ("timeout_s", route.timeout_s, MAX_TIMEOUT_S)):
