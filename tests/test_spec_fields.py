@@ -56,7 +56,8 @@ COMMAND_LINES = (
     "--update-canary 10% shop",
     """
     --mount src=db,dst=/db --backup-schedule @hourly --backup-keep forever --backup-dump save --backup-restore load
-    --backup-target main --backup-max-pause 1s --at-most-one --kill-unhealthy db
+    --backup-target main --backup-max-pause 1s --backup-exclude *.log --backup-include /srv
+    --at-most-one --kill-unhealthy db
     """,
     """
     --replicas-min 2 --replicas-max 9 --scale-on cpu=70%,requests=50 --scale-on connections=5 --scale-down-after 1m
@@ -121,7 +122,9 @@ services:
     x-swarmpy:
       at_most_one: true
       kill_unhealthy: true
-      backup: {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s}
+      backup:
+        {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s, exclude: ["*.log"],
+         include: /srv}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}

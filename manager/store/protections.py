@@ -28,6 +28,8 @@ def awaits_protections(view: StoreView, spec: ServiceSpec | None = None) -> bool
 def with_feature_level(view: StoreView, cluster: Cluster, level: int) -> Cluster:
     """Return the cluster at a higher level. If that starts the rules, record which services have run without them."""
     raised = replace(cluster, feature_level=level)
+    if cluster.feature_level < features.BACKUP_SCOPE <= level:
+        raised = replace(raised, finalized_revision=view.revision)
     if raised.awaits_protections or not cluster.awaits_protections:
         return raised
     return replace(raised, unprotected_until=max((service.created_at for service in view.all(SERVICES)), default=0.0))

@@ -102,6 +102,8 @@ def _backup_document(policy: BackupPolicy) -> Document:
         Target=policy.target,
         Dump=list(policy.dump_command),
         Restore=list(policy.restore_command),
+        Exclude=list(policy.exclude),
+        Include=list(policy.include),
     )
 
 
@@ -118,6 +120,8 @@ def parse_backup_document(fields: JsonObject) -> BackupPolicy | None:
         dump_command=fields.get_strings("Dump"),
         restore_command=fields.get_strings("Restore"),
         max_pause_s=fields.get_seconds("MaxPause", defaults.max_pause_s),
+        exclude=fields.get_strings("Exclude"),
+        include=fields.get_strings("Include"),
     )
 
 

@@ -38,6 +38,9 @@ LAST_LEVEL: Final = 12
 PROTECTIONS: Final = 13  # COMPAT(0.10.0)
 """Minimum feature level at which the rules for data and health also hold in a swarm with Docker's defaults."""
 
+BACKUP_SCOPE: Final = 13  # COMPAT(0.10.0)
+"""Minimum feature level at which backups cover directories and each node's copy of a volume, and record their pause."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like the last release, for testing upgrades."""
 

@@ -51,6 +51,8 @@ SETTINGS: Final[Mapping[str, Callable[[str], PolicyFields]]] = {
 """The parser of each setting other than the two commands, by its stack file key."""
 COMMANDS: Final = {"dump": "dump_command", "restore": "restore_command"}
 """The field of each command, by its stack file key."""
+LISTS: Final = ("exclude", "include")
+"""The settings that are lists. Each has the same name as a field, a stack file key and, after `--backup-`, a flag."""
 
 
 def with_settings(policy: BackupPolicy, fields: PolicyFields) -> BackupPolicy:
@@ -79,5 +81,7 @@ def format_settings(policy: BackupPolicy) -> dict[str, str]:
         "dump": shlex.join(policy.dump_command),
         "restore": shlex.join(policy.restore_command),
         "max_pause": units.format_duration(policy.max_pause_s) if policy.mode is BackupMode.PAUSE else "",
+        "exclude": shlex.join(policy.exclude),
+        "include": shlex.join(policy.include),
     }
     return {name: text for name, text in settings.items() if text}

@@ -216,9 +216,14 @@ class SavedBackup(_message.Message):
     RETENTION_ERROR_FIELD_NUMBER: _builtins.int
     IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     IS_FIRST_FIELD_NUMBER: _builtins.int
+    PAUSE_S_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
     retention_error: _builtins.str
     image_error: _builtins.str
     is_first: _builtins.bool
+    pause_s: _builtins.float
+    left_out: _builtins.str
+    """why nothing was saved"""
     @_builtins.property
     def point(self) -> Global___BackupPoint: ...
     def __init__(
@@ -228,10 +233,12 @@ class SavedBackup(_message.Message):
         retention_error: _builtins.str = ...,
         image_error: _builtins.str = ...,
         is_first: _builtins.bool = ...,
+        pause_s: _builtins.float = ...,
+        left_out: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_error", b"image_error", "is_first", b"is_first", "point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_error", b"image_error", "is_first", b"is_first", "left_out", b"left_out", "pause_s", b"pause_s", "point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -266,9 +273,12 @@ class RestoredBackup(_message.Message):
     POINT_FIELD_NUMBER: _builtins.int
     LABELS_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
+    DIRECTORY_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     target_id: _builtins.str
     service_id: _builtins.str
+    directory: _builtins.str
+    """the path on the node that gets the files; empty for a volume"""
     @_builtins.property
     def point(self) -> Global___BackupPoint: ...
     @_builtins.property
@@ -281,10 +291,11 @@ class RestoredBackup(_message.Message):
         point: Global___BackupPoint | None = ...,
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         service_id: _builtins.str = ...,
+        directory: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["labels", b"labels", "point", b"point", "service_id", b"service_id", "target_id", b"target_id", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["directory", b"directory", "labels", b"labels", "point", b"point", "service_id", b"service_id", "target_id", b"target_id", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -373,6 +384,10 @@ class BackupStatus(_message.Message):
     IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     TRIAL_PART_FIELD_NUMBER: _builtins.int
     GUARD_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    IS_COPY_FIELD_NUMBER: _builtins.int
+    PAUSE_S_FIELD_NUMBER: _builtins.int
+    LEFT_OUT_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     volume: _builtins.str
     """empty: the swarm's state"""
@@ -389,6 +404,12 @@ class BackupStatus(_message.Message):
     problem: _builtins.str
     image_error: _builtins.str
     trial_part: _builtins.int
+    source: _builtins.str
+    """the volume or path, if `volume` only names its backups"""
+    is_copy: _builtins.bool
+    """other nodes have their own"""
+    pause_s: _builtins.float
+    left_out: _builtins.str
     @_builtins.property
     def backup(self) -> Global___WorkStatus: ...
     @_builtins.property
@@ -421,10 +442,14 @@ class BackupStatus(_message.Message):
         image_error: _builtins.str = ...,
         trial_part: _builtins.int = ...,
         guard: Global___BackupGuard | None = ...,
+        source: _builtins.str = ...,
+        is_copy: _builtins.bool = ...,
+        pause_s: _builtins.float = ...,
+        left_out: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "id", b"id", "image_error", b"image_error", "labels", b"labels", "latest", b"latest", "node", b"node", "overdue_at", b"overdue_at", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "stack", b"stack", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "id", b"id", "image_error", b"image_error", "is_copy", b"is_copy", "labels", b"labels", "latest", b"latest", "left_out", b"left_out", "node", b"node", "overdue_at", b"overdue_at", "pause_s", b"pause_s", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "source", b"source", "stack", b"stack", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -808,6 +833,39 @@ class NodeBackupsResponse(_message.Message):
 Global___NodeBackupsResponse: _TypeAlias = NodeBackupsResponse  # noqa: Y015
 
 @_typing.final
+class BackupSource(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    EXCLUDE_FIELD_NUMBER: _builtins.int
+    MAX_BYTES_FIELD_NUMBER: _builtins.int
+    IS_DUMPED_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    """a volume's name, or an absolute path on the node"""
+    max_bytes: _builtins.int
+    """a larger directory is left out; 0: no limit"""
+    is_dumped: _builtins.bool
+    @_builtins.property
+    def exclude(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """patterns, relative to the source"""
+
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        exclude: _abc.Iterable[_builtins.str] | None = ...,
+        max_bytes: _builtins.int = ...,
+        is_dumped: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["exclude", b"exclude", "is_dumped", b"is_dumped", "max_bytes", b"max_bytes", "path", b"path"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupSource: _TypeAlias = BackupSource  # noqa: Y015
+
+@_typing.final
 class SaveVolumesRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -817,6 +875,7 @@ class SaveVolumesRequest(_message.Message):
     NOW_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
     PINNED_FIELD_NUMBER: _builtins.int
+    SOURCES_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     """runs the dump command"""
     now: _builtins.float
@@ -833,6 +892,10 @@ class SaveVolumesRequest(_message.Message):
     def pinned(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the ids of backups that must not expire"""
 
+    @_builtins.property
+    def sources(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupSource]:
+        """in the order of the repositories; empty: the volumes of their names"""
+
     def __init__(
         self,
         *,
@@ -842,10 +905,11 @@ class SaveVolumesRequest(_message.Message):
         now: _builtins.float = ...,
         hostname: _builtins.str = ...,
         pinned: _abc.Iterable[_builtins.str] | None = ...,
+        sources: _abc.Iterable[Global___BackupSource] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "now", b"now", "pinned", b"pinned", "policy", b"policy", "repositories", b"repositories", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["hostname", b"hostname", "now", b"now", "pinned", b"pinned", "policy", b"policy", "repositories", b"repositories", "sources", b"sources", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -912,8 +976,13 @@ class RestoreFilesRequest(_message.Message):
     REPOSITORY_FIELD_NUMBER: _builtins.int
     POINT_FIELD_NUMBER: _builtins.int
     DESTINATION_FIELD_NUMBER: _builtins.int
+    DIRECTORY_FIELD_NUMBER: _builtins.int
+    TRANSFER_ID_FIELD_NUMBER: _builtins.int
     destination: _builtins.str
     """an empty volume"""
+    directory: _builtins.str
+    """restore beside this path of the node instead, for the swap of `transfer_id`"""
+    transfer_id: _builtins.str
     @_builtins.property
     def repository(self) -> Global___RepositoryAccess: ...
     @_builtins.property
@@ -924,10 +993,12 @@ class RestoreFilesRequest(_message.Message):
         repository: Global___RepositoryAccess | None = ...,
         point: Global___BackupPoint | None = ...,
         destination: _builtins.str = ...,
+        directory: _builtins.str = ...,
+        transfer_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "point", b"point", "repository", b"repository"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "directory", b"directory", "point", b"point", "repository", b"repository", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -26,7 +26,7 @@ from swarmpy.api.v1 import backups_pb2 as swarmpy_dot_api_dot_v1_dot_backups__pb
 from swarmpy.api.v1 import types_pb2 as swarmpy_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eswarmpy/api/v1/transfers.proto\x12\x0eswarmpy.api.v1\x1a\x1cswarmpy/api/v1/backups.proto\x1a\x1aswarmpy/api/v1/types.proto\"\x93\x03\n\x0eVolumeTransfer\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07volumes\x18\x04 \x03(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x11\n\tnode_name\x18\x06 \x01(\t\x12\x13\n\x0bold_node_id\x18\x07 \x01(\t\x12\x15\n\rold_node_name\x18\x08 \x01(\t\x12\x0c\n\x04step\x18\t \x01(\t\x12\x0f\n\x07message\x18\n \x01(\t\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x13\n\x0bis_canceled\x18\x0c \x01(\x08\x12\x14\n\x0cis_committed\x18\r \x01(\x08\x12\x0f\n\x07stopped\x18\x0e \x03(\t\x12\x0c\n\x04kept\x18\x0f \x03(\t\x12\x12\n\ncreated_at\x18\x10 \x01(\x01\x12\x12\n\nupdated_at\x18\x11 \x01(\x01\x12/\n\x07\x62\x61\x63kups\x18\x12 \x03(\x0b\x32\x1e.swarmpy.api.v1.RestoredBackup\x12\x11\n\tdeploy_id\x18\x1e \x01(\t\x12\x11\n\tis_staged\x18\x1f \x01(\x08\"\x16\n\x14ListTransfersRequest\"J\n\x15ListTransfersResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\"j\n\x11MoveVolumeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07to_node\x18\x03 \x01(\t\x12\x11\n\tfrom_node\x18\x04 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"k\n\x13ImportVolumeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x13\n\x0btransfer_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"9\n\x15\x43\x61ncelTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xc3\x01\n\x10TransferResponse\x12\x30\n\x08transfer\x18\x01 \x01(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12<\n\x06labels\x18\x03 \x03(\x0b\x32,.swarmpy.api.v1.TransferResponse.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x13\x41\x64optVolumesRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\"(\n\x14\x41\x64optVolumesResponse\x12\x10\n\x08replicas\x18\x01 \x03(\t\"#\n\x13LocateVolumeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\'\n\x14LocateVolumeResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"5\n\x0fTransferVolumes\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\"Y\n\tTaskImage\x12\x11\n\treference\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12*\n\x04\x61uth\x18\x03 \x01(\x0b\x32\x1c.swarmpy.api.v1.RegistryAuth\"u\n\x16PrepareTransferRequest\x12\x30\n\x07volumes\x18\x01 \x01(\x0b\x32\x1f.swarmpy.api.v1.TransferVolumes\x12)\n\x06images\x18\x02 \x03(\x0b\x32\x19.swarmpy.api.v1.TaskImage\"\x14\n\x12VolumeDataResponse\"#\n\x13SwapVolumesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\"\xfb\x01\n\x0cRsyncMessage\x12+\n\x05\x62\x65gin\x18\x01 \x01(\x0b\x32\x1a.swarmpy.api.v1.RsyncBeginH\x00\x12-\n\x06header\x18\x02 \x01(\x0b\x32\x1b.swarmpy.api.v1.RsyncHeaderH\x00\x12\x17\n\rchanged_paths\x18\x03 \x01(\x0cH\x00\x12\x0e\n\x04\x64\x61ta\x18\x04 \x01(\x0cH\x00\x12*\n\x05\x63heck\x18\x06 \x01(\x0b\x32\x19.swarmpy.api.v1.CopyCheckH\x00\x12\x13\n\tis_direct\x18\x07 \x01(\x08H\x00\x12\x1a\n\x12is_version_checked\x18\x05 \x01(\x08\x42\t\n\x07message\"\xb8\x01\n\nRsyncBegin\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x15\n\rchanged_since\x18\x03 \x01(\x01\x12\x10\n\x08is_final\x18\x04 \x01(\x08\x12-\n\x07purpose\x18\x05 \x01(\x0e\x32\x1c.swarmpy.api.v1.RsyncPurpose\x12\x15\n\rchecked_since\x18\x06 \x01(\x01\x12\x18\n\x10receiver_node_id\x18\x07 \x01(\t\"\xa5\x02\n\x0bRsyncHeader\x12\x37\n\x06labels\x18\x01 \x03(\x0b\x32\'.swarmpy.api.v1.RsyncHeader.LabelsEntry\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x12\n\ncheckpoint\x18\x03 \x01(\x01\x12\x19\n\x11lists_all_changes\x18\x04 \x01(\x08\x12\x15\n\rrsync_version\x18\x05 \x03(\x05\x12*\n\x05offer\x18\x06 \x01(\x0b\x32\x1b.swarmpy.api.v1.DirectOffer\x12\x12\n\ndata_since\x18\x08 \x01(\x01\x12\x14\n\x0chas_no_holes\x18\x07 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"T\n\x0b\x44irectOffer\x12\x0f\n\x07pass_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x12\n\nis_manager\x18\x03 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\"K\n\tCopyCheck\x12\x12\n\ncheckpoint\x18\x01 \x01(\x01\x12\x12\n\nmismatches\x18\x02 \x01(\x03\x12\x16\n\x0e\x66irst_mismatch\x18\x03 \x01(\t\"#\n\x13\x45xportVolumeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xb8\x01\n\x0bVolumeChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0btransfer_id\x18\x03 \x01(\t\x12\x37\n\x06labels\x18\x04 \x03(\x0b\x32\'.swarmpy.api.v1.VolumeChunk.LabelsEntry\x12\x10\n\x08recovers\x18\x05 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*^\n\x0cRsyncPurpose\x12\x1d\n\x19RSYNC_PURPOSE_UNSPECIFIED\x10\x00\x12\x16\n\x12RSYNC_PURPOSE_COPY\x10\x01\x12\x17\n\x13RSYNC_PURPOSE_CHECK\x10\x02\x32\xa4\x04\n\tTransfers\x12\\\n\rListTransfers\x12$.swarmpy.api.v1.ListTransfersRequest\x1a%.swarmpy.api.v1.ListTransfersResponse\x12Q\n\nMoveVolume\x12!.swarmpy.api.v1.MoveVolumeRequest\x1a .swarmpy.api.v1.TransferResponse\x12U\n\x0cImportVolume\x12#.swarmpy.api.v1.ImportVolumeRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0e\x43\x61ncelTransfer\x12%.swarmpy.api.v1.CancelTransferRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0c\x41\x64optVolumes\x12#.swarmpy.api.v1.AdoptVolumesRequest\x1a$.swarmpy.api.v1.AdoptVolumesResponse\x12Y\n\x0cLocateVolume\x12#.swarmpy.api.v1.LocateVolumeRequest\x1a$.swarmpy.api.v1.LocateVolumeResponse2\xb0\x04\n\nVolumeData\x12U\n\x07Prepare\x12&.swarmpy.api.v1.PrepareTransferRequest\x1a\".swarmpy.api.v1.VolumeDataResponse\x12\x46\n\x04Send\x12\x1c.swarmpy.api.v1.RsyncMessage\x1a\x1c.swarmpy.api.v1.RsyncMessage(\x01\x30\x01\x12I\n\x07Receive\x12\x1c.swarmpy.api.v1.RsyncMessage\x1a\x1c.swarmpy.api.v1.RsyncMessage(\x01\x30\x01\x12L\n\x04Swap\x12\x1f.swarmpy.api.v1.TransferVolumes\x1a#.swarmpy.api.v1.SwapVolumesResponse\x12O\n\x08SetAside\x12\x1f.swarmpy.api.v1.TransferVolumes\x1a\".swarmpy.api.v1.VolumeDataResponse\x12L\n\x06\x45xport\x12#.swarmpy.api.v1.ExportVolumeRequest\x1a\x1b.swarmpy.api.v1.VolumeChunk0\x01\x12K\n\x06Import\x12\x1b.swarmpy.api.v1.VolumeChunk\x1a\".swarmpy.api.v1.VolumeDataResponse(\x01\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1eswarmpy/api/v1/transfers.proto\x12\x0eswarmpy.api.v1\x1a\x1cswarmpy/api/v1/backups.proto\x1a\x1aswarmpy/api/v1/types.proto\"\x93\x03\n\x0eVolumeTransfer\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07version\x18\x02 \x01(\x03\x12\x0c\n\x04kind\x18\x03 \x01(\t\x12\x0f\n\x07volumes\x18\x04 \x03(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x11\n\tnode_name\x18\x06 \x01(\t\x12\x13\n\x0bold_node_id\x18\x07 \x01(\t\x12\x15\n\rold_node_name\x18\x08 \x01(\t\x12\x0c\n\x04step\x18\t \x01(\t\x12\x0f\n\x07message\x18\n \x01(\t\x12\r\n\x05\x65rror\x18\x0b \x01(\t\x12\x13\n\x0bis_canceled\x18\x0c \x01(\x08\x12\x14\n\x0cis_committed\x18\r \x01(\x08\x12\x0f\n\x07stopped\x18\x0e \x03(\t\x12\x0c\n\x04kept\x18\x0f \x03(\t\x12\x12\n\ncreated_at\x18\x10 \x01(\x01\x12\x12\n\nupdated_at\x18\x11 \x01(\x01\x12/\n\x07\x62\x61\x63kups\x18\x12 \x03(\x0b\x32\x1e.swarmpy.api.v1.RestoredBackup\x12\x11\n\tdeploy_id\x18\x1e \x01(\t\x12\x11\n\tis_staged\x18\x1f \x01(\x08\"\x16\n\x14ListTransfersRequest\"J\n\x15ListTransfersResponse\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\"j\n\x11MoveVolumeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0f\n\x07to_node\x18\x03 \x01(\t\x12\x11\n\tfrom_node\x18\x04 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"k\n\x13ImportVolumeRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\x12\x13\n\x0btransfer_id\x18\x04 \x01(\t\x12\x0f\n\x07\x64ry_run\x18\x05 \x01(\x08\"9\n\x15\x43\x61ncelTransferRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\"\xc3\x01\n\x10TransferResponse\x12\x30\n\x08transfer\x18\x01 \x01(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12<\n\x06labels\x18\x03 \x03(\x0b\x32,.swarmpy.api.v1.TransferResponse.LabelsEntry\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"F\n\x13\x41\x64optVolumesRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x0c\n\x04node\x18\x03 \x01(\t\"(\n\x14\x41\x64optVolumesResponse\x12\x10\n\x08replicas\x18\x01 \x03(\t\"#\n\x13LocateVolumeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\'\n\x14LocateVolumeResponse\x12\x0f\n\x07node_id\x18\x01 \x01(\t\"\xb0\x01\n\x0fTransferVolumes\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\r\n\x05names\x18\x02 \x03(\t\x12\x45\n\x0b\x64irectories\x18\n \x03(\x0b\x32\x30.swarmpy.api.v1.TransferVolumes.DirectoriesEntry\x1a\x32\n\x10\x44irectoriesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"Y\n\tTaskImage\x12\x11\n\treference\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12*\n\x04\x61uth\x18\x03 \x01(\x0b\x32\x1c.swarmpy.api.v1.RegistryAuth\"u\n\x16PrepareTransferRequest\x12\x30\n\x07volumes\x18\x01 \x01(\x0b\x32\x1f.swarmpy.api.v1.TransferVolumes\x12)\n\x06images\x18\x02 \x03(\x0b\x32\x19.swarmpy.api.v1.TaskImage\"\x14\n\x12VolumeDataResponse\"#\n\x13SwapVolumesResponse\x12\x0c\n\x04kept\x18\x01 \x03(\t\"\xfb\x01\n\x0cRsyncMessage\x12+\n\x05\x62\x65gin\x18\x01 \x01(\x0b\x32\x1a.swarmpy.api.v1.RsyncBeginH\x00\x12-\n\x06header\x18\x02 \x01(\x0b\x32\x1b.swarmpy.api.v1.RsyncHeaderH\x00\x12\x17\n\rchanged_paths\x18\x03 \x01(\x0cH\x00\x12\x0e\n\x04\x64\x61ta\x18\x04 \x01(\x0cH\x00\x12*\n\x05\x63heck\x18\x06 \x01(\x0b\x32\x19.swarmpy.api.v1.CopyCheckH\x00\x12\x13\n\tis_direct\x18\x07 \x01(\x08H\x00\x12\x1a\n\x12is_version_checked\x18\x05 \x01(\x08\x42\t\n\x07message\"\xb8\x01\n\nRsyncBegin\x12\x13\n\x0btransfer_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x15\n\rchanged_since\x18\x03 \x01(\x01\x12\x10\n\x08is_final\x18\x04 \x01(\x08\x12-\n\x07purpose\x18\x05 \x01(\x0e\x32\x1c.swarmpy.api.v1.RsyncPurpose\x12\x15\n\rchecked_since\x18\x06 \x01(\x01\x12\x18\n\x10receiver_node_id\x18\x07 \x01(\t\"\xa5\x02\n\x0bRsyncHeader\x12\x37\n\x06labels\x18\x01 \x03(\x0b\x32\'.swarmpy.api.v1.RsyncHeader.LabelsEntry\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12\x12\n\ncheckpoint\x18\x03 \x01(\x01\x12\x19\n\x11lists_all_changes\x18\x04 \x01(\x08\x12\x15\n\rrsync_version\x18\x05 \x03(\x05\x12*\n\x05offer\x18\x06 \x01(\x0b\x32\x1b.swarmpy.api.v1.DirectOffer\x12\x12\n\ndata_since\x18\x08 \x01(\x01\x12\x14\n\x0chas_no_holes\x18\x07 \x01(\x08\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"T\n\x0b\x44irectOffer\x12\x0f\n\x07pass_id\x18\x01 \x01(\x0c\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x12\n\nis_manager\x18\x03 \x01(\x08\x12\x0f\n\x07\x61\x64\x64ress\x18\x04 \x01(\t\"K\n\tCopyCheck\x12\x12\n\ncheckpoint\x18\x01 \x01(\x01\x12\x12\n\nmismatches\x18\x02 \x01(\x03\x12\x16\n\x0e\x66irst_mismatch\x18\x03 \x01(\t\"#\n\x13\x45xportVolumeRequest\x12\x0c\n\x04name\x18\x01 \x01(\t\"\xb8\x01\n\x0bVolumeChunk\x12\x0c\n\x04\x64\x61ta\x18\x01 \x01(\x0c\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x13\n\x0btransfer_id\x18\x03 \x01(\t\x12\x37\n\x06labels\x18\x04 \x03(\x0b\x32\'.swarmpy.api.v1.VolumeChunk.LabelsEntry\x12\x10\n\x08recovers\x18\x05 \x01(\t\x1a-\n\x0bLabelsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*^\n\x0cRsyncPurpose\x12\x1d\n\x19RSYNC_PURPOSE_UNSPECIFIED\x10\x00\x12\x16\n\x12RSYNC_PURPOSE_COPY\x10\x01\x12\x17\n\x13RSYNC_PURPOSE_CHECK\x10\x02\x32\xa4\x04\n\tTransfers\x12\\\n\rListTransfers\x12$.swarmpy.api.v1.ListTransfersRequest\x1a%.swarmpy.api.v1.ListTransfersResponse\x12Q\n\nMoveVolume\x12!.swarmpy.api.v1.MoveVolumeRequest\x1a .swarmpy.api.v1.TransferResponse\x12U\n\x0cImportVolume\x12#.swarmpy.api.v1.ImportVolumeRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0e\x43\x61ncelTransfer\x12%.swarmpy.api.v1.CancelTransferRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0c\x41\x64optVolumes\x12#.swarmpy.api.v1.AdoptVolumesRequest\x1a$.swarmpy.api.v1.AdoptVolumesResponse\x12Y\n\x0cLocateVolume\x12#.swarmpy.api.v1.LocateVolumeRequest\x1a$.swarmpy.api.v1.LocateVolumeResponse2\xb0\x04\n\nVolumeData\x12U\n\x07Prepare\x12&.swarmpy.api.v1.PrepareTransferRequest\x1a\".swarmpy.api.v1.VolumeDataResponse\x12\x46\n\x04Send\x12\x1c.swarmpy.api.v1.RsyncMessage\x1a\x1c.swarmpy.api.v1.RsyncMessage(\x01\x30\x01\x12I\n\x07Receive\x12\x1c.swarmpy.api.v1.RsyncMessage\x1a\x1c.swarmpy.api.v1.RsyncMessage(\x01\x30\x01\x12L\n\x04Swap\x12\x1f.swarmpy.api.v1.TransferVolumes\x1a#.swarmpy.api.v1.SwapVolumesResponse\x12O\n\x08SetAside\x12\x1f.swarmpy.api.v1.TransferVolumes\x1a\".swarmpy.api.v1.VolumeDataResponse\x12L\n\x06\x45xport\x12#.swarmpy.api.v1.ExportVolumeRequest\x1a\x1b.swarmpy.api.v1.VolumeChunk0\x01\x12K\n\x06Import\x12\x1b.swarmpy.api.v1.VolumeChunk\x1a\".swarmpy.api.v1.VolumeDataResponse(\x01\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,12 +35,14 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_TRANSFERRESPONSE_LABELSENTRY']._loaded_options = None
   _globals['_TRANSFERRESPONSE_LABELSENTRY']._serialized_options = b'8\001'
+  _globals['_TRANSFERVOLUMES_DIRECTORIESENTRY']._loaded_options = None
+  _globals['_TRANSFERVOLUMES_DIRECTORIESENTRY']._serialized_options = b'8\001'
   _globals['_RSYNCHEADER_LABELSENTRY']._loaded_options = None
   _globals['_RSYNCHEADER_LABELSENTRY']._serialized_options = b'8\001'
   _globals['_VOLUMECHUNK_LABELSENTRY']._loaded_options = None
   _globals['_VOLUMECHUNK_LABELSENTRY']._serialized_options = b'8\001'
-  _globals['_RSYNCPURPOSE']._serialized_start=2728
-  _globals['_RSYNCPURPOSE']._serialized_end=2822
+  _globals['_RSYNCPURPOSE']._serialized_start=2852
+  _globals['_RSYNCPURPOSE']._serialized_end=2946
   _globals['_VOLUMETRANSFER']._serialized_start=109
   _globals['_VOLUMETRANSFER']._serialized_end=512
   _globals['_LISTTRANSFERSREQUEST']._serialized_start=514
@@ -65,36 +67,38 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOCATEVOLUMEREQUEST']._serialized_end=1237
   _globals['_LOCATEVOLUMERESPONSE']._serialized_start=1239
   _globals['_LOCATEVOLUMERESPONSE']._serialized_end=1278
-  _globals['_TRANSFERVOLUMES']._serialized_start=1280
-  _globals['_TRANSFERVOLUMES']._serialized_end=1333
-  _globals['_TASKIMAGE']._serialized_start=1335
-  _globals['_TASKIMAGE']._serialized_end=1424
-  _globals['_PREPARETRANSFERREQUEST']._serialized_start=1426
-  _globals['_PREPARETRANSFERREQUEST']._serialized_end=1543
-  _globals['_VOLUMEDATARESPONSE']._serialized_start=1545
-  _globals['_VOLUMEDATARESPONSE']._serialized_end=1565
-  _globals['_SWAPVOLUMESRESPONSE']._serialized_start=1567
-  _globals['_SWAPVOLUMESRESPONSE']._serialized_end=1602
-  _globals['_RSYNCMESSAGE']._serialized_start=1605
-  _globals['_RSYNCMESSAGE']._serialized_end=1856
-  _globals['_RSYNCBEGIN']._serialized_start=1859
-  _globals['_RSYNCBEGIN']._serialized_end=2043
-  _globals['_RSYNCHEADER']._serialized_start=2046
-  _globals['_RSYNCHEADER']._serialized_end=2339
+  _globals['_TRANSFERVOLUMES']._serialized_start=1281
+  _globals['_TRANSFERVOLUMES']._serialized_end=1457
+  _globals['_TRANSFERVOLUMES_DIRECTORIESENTRY']._serialized_start=1407
+  _globals['_TRANSFERVOLUMES_DIRECTORIESENTRY']._serialized_end=1457
+  _globals['_TASKIMAGE']._serialized_start=1459
+  _globals['_TASKIMAGE']._serialized_end=1548
+  _globals['_PREPARETRANSFERREQUEST']._serialized_start=1550
+  _globals['_PREPARETRANSFERREQUEST']._serialized_end=1667
+  _globals['_VOLUMEDATARESPONSE']._serialized_start=1669
+  _globals['_VOLUMEDATARESPONSE']._serialized_end=1689
+  _globals['_SWAPVOLUMESRESPONSE']._serialized_start=1691
+  _globals['_SWAPVOLUMESRESPONSE']._serialized_end=1726
+  _globals['_RSYNCMESSAGE']._serialized_start=1729
+  _globals['_RSYNCMESSAGE']._serialized_end=1980
+  _globals['_RSYNCBEGIN']._serialized_start=1983
+  _globals['_RSYNCBEGIN']._serialized_end=2167
+  _globals['_RSYNCHEADER']._serialized_start=2170
+  _globals['_RSYNCHEADER']._serialized_end=2463
   _globals['_RSYNCHEADER_LABELSENTRY']._serialized_start=1041
   _globals['_RSYNCHEADER_LABELSENTRY']._serialized_end=1086
-  _globals['_DIRECTOFFER']._serialized_start=2341
-  _globals['_DIRECTOFFER']._serialized_end=2425
-  _globals['_COPYCHECK']._serialized_start=2427
-  _globals['_COPYCHECK']._serialized_end=2502
-  _globals['_EXPORTVOLUMEREQUEST']._serialized_start=2504
-  _globals['_EXPORTVOLUMEREQUEST']._serialized_end=2539
-  _globals['_VOLUMECHUNK']._serialized_start=2542
-  _globals['_VOLUMECHUNK']._serialized_end=2726
+  _globals['_DIRECTOFFER']._serialized_start=2465
+  _globals['_DIRECTOFFER']._serialized_end=2549
+  _globals['_COPYCHECK']._serialized_start=2551
+  _globals['_COPYCHECK']._serialized_end=2626
+  _globals['_EXPORTVOLUMEREQUEST']._serialized_start=2628
+  _globals['_EXPORTVOLUMEREQUEST']._serialized_end=2663
+  _globals['_VOLUMECHUNK']._serialized_start=2666
+  _globals['_VOLUMECHUNK']._serialized_end=2850
   _globals['_VOLUMECHUNK_LABELSENTRY']._serialized_start=1041
   _globals['_VOLUMECHUNK_LABELSENTRY']._serialized_end=1086
-  _globals['_TRANSFERS']._serialized_start=2825
-  _globals['_TRANSFERS']._serialized_end=3373
-  _globals['_VOLUMEDATA']._serialized_start=3376
-  _globals['_VOLUMEDATA']._serialized_end=3936
+  _globals['_TRANSFERS']._serialized_start=2949
+  _globals['_TRANSFERS']._serialized_end=3497
+  _globals['_VOLUMEDATA']._serialized_start=3500
+  _globals['_VOLUMEDATA']._serialized_end=4060
 # @@protoc_insertion_point(module_scope)

@@ -2152,6 +2152,8 @@ class BackupPolicy(_message.Message):
     DUMP_COMMAND_FIELD_NUMBER: _builtins.int
     RESTORE_COMMAND_FIELD_NUMBER: _builtins.int
     MAX_PAUSE_S_FIELD_NUMBER: _builtins.int
+    EXCLUDE_FIELD_NUMBER: _builtins.int
+    INCLUDE_FIELD_NUMBER: _builtins.int
     schedule: _builtins.str
     keep_s: _builtins.float
     """0: forever"""
@@ -2163,6 +2165,10 @@ class BackupPolicy(_message.Message):
     def dump_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def restore_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def exclude(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def include(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -2173,10 +2179,12 @@ class BackupPolicy(_message.Message):
         dump_command: _abc.Iterable[_builtins.str] | None = ...,
         restore_command: _abc.Iterable[_builtins.str] | None = ...,
         max_pause_s: _builtins.float | None = ...,
+        exclude: _abc.Iterable[_builtins.str] | None = ...,
+        include: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "dump_command", b"dump_command", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "mode", b"mode", "restore_command", b"restore_command", "schedule", b"schedule", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "dump_command", b"dump_command", "exclude", b"exclude", "include", b"include", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "mode", b"mode", "restore_command", b"restore_command", "schedule", b"schedule", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__keep_s: _TypeAlias = _typing.Literal["keep_s"]  # noqa: Y015
     _WhichOneofArgType__keep_s: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s"]  # noqa: Y015
@@ -5108,6 +5116,7 @@ class Cluster(_message.Message):
     MESH_STATUS_FIELD_NUMBER: _builtins.int
     RECOVERED_AT_FIELD_NUMBER: _builtins.int
     UNPROTECTED_UNTIL_FIELD_NUMBER: _builtins.int
+    FINALIZED_REVISION_FIELD_NUMBER: _builtins.int
     IS_DRILL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
@@ -5121,6 +5130,7 @@ class Cluster(_message.Message):
     """never included in responses"""
     recovered_at: _builtins.float
     unprotected_until: _builtins.float
+    finalized_revision: _builtins.int
     is_drill: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ClusterSpec: ...
@@ -5155,11 +5165,12 @@ class Cluster(_message.Message):
         mesh_status: Global___MeshStatus | None = ...,
         recovered_at: _builtins.float = ...,
         unprotected_until: _builtins.float = ...,
+        finalized_revision: _builtins.int = ...,
         is_drill: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "is_drill", b"is_drill", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "finalized_revision", b"finalized_revision", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "is_drill", b"is_drill", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__feature_level: _TypeAlias = _typing.Literal["feature_level"]  # noqa: Y015
     _WhichOneofArgType__feature_level: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level"]  # noqa: Y015

@@ -61,6 +61,8 @@ BACKUP_FLAGS: Final = (
     Flag("backup-dump", "COMMAND", "Command that writes the data to standard output; implies --backup-mode dump"),
     Flag("backup-restore", "COMMAND", "Command that loads a dump from standard input"),
     Flag("backup-max-pause", "DURATION", "Maximum time for which a backup may pause the tasks (default: 10s)"),
+    Flag("backup-exclude", "MOUNT|PATTERN", "What backups leave out; replaces the list, and '' clears it", many=True),
+    Flag("backup-include", "MOUNT", "Directory to back up whatever its size; replaces the list", many=True),
     Flag("backup-target", "NAME", "Where to store backups (default: the oldest backup target)"),
 )
 
@@ -134,6 +136,9 @@ def apply_backup_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
     for name, field in backup.COMMANDS.items():
         if (command := flags.parse(f"backup-{name}", split_command)) is not None:
             fields[field] = command
+    for name in backup.LISTS:
+        if entries := flags.items(f"backup-{name}"):
+            fields[name] = tuple(filter(None, entries))
     if backup.turns_backups_off(fields):
         if len(fields) > 1:
             raise usage_error("--backup-schedule none turns backups off: remove the other --backup flags")

@@ -110,6 +110,8 @@ def parse_backup(keys: dict[str, YamlNode], path: str, diagnostics: StackDiagnos
         fields |= diagnostics.read(given, name, path, partial(_parse_setting, parse)) or {}
     for name, field in backup.COMMANDS.items():
         fields[field] = diagnostics.read(given, name, path, values.command) or ()
+    for name in backup.LISTS:
+        fields[name] = diagnostics.read(given, name, path, values.one_or_more) or ()
     if diagnostics.has_error_at(path) or backup.turns_backups_off(fields):
         return None
     return backup.with_settings(BackupPolicy(), fields)

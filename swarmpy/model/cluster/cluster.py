@@ -105,7 +105,8 @@ class Cluster(Model, frozen=True):
     `recovered_at`, and so does the API when an admin accepts older state.
 
     `unprotected_until` (feature level 13) is the creation time of the newest service that existed when the rules for
-    data and health began; 0 if they always held. The write that raises `feature_level` sets it.
+    data and health began; 0 if they always held. The write that raises `feature_level` sets it, and also
+    `finalized_revision`: a service's directories are backed up once it has been deployed after that store revision.
 
     `is_drill` (feature level 13) marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
     API clears it.
@@ -127,6 +128,7 @@ class Cluster(Model, frozen=True):
     mesh_status: MeshStatus = MeshStatus()
     recovered_at: float = 0.0
     unprotected_until: float = 0.0
+    finalized_revision: int = 0
     is_drill: bool = False
 
     @property

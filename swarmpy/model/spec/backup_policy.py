@@ -27,6 +27,8 @@ class BackupPolicy(Model, frozen=True):
         dump_command, restore_command: in dump mode, they write the data to standard output and read it from standard
             input.
         max_pause_s: in pause mode, the backup fails if it needs a longer pause.
+        exclude: the mounts and the patterns of files to leave out; see `backup_scope.py`.
+        include: the directories on a node that are saved whatever their size.
     """
 
     schedule: str = "@daily"
@@ -36,6 +38,8 @@ class BackupPolicy(Model, frozen=True):
     dump_command: tuple[str, ...] = ()
     restore_command: tuple[str, ...] = ()
     max_pause_s: float = 10.0
+    exclude: tuple[str, ...] = ()
+    include: tuple[str, ...] = ()
 
 
 def format_keep(keep_s: float) -> str:

@@ -368,6 +368,8 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("dump_command", "--backup-dump", ".dump", "Dump", FREE, SECRET),
         Field("restore_command", "--backup-restore", ".restore", "Restore", FREE, SECRET),
         Field("max_pause_s", "--backup-max-pause", ".max_pause", "MaxPause", FREE, PRIVATE),
+        Field("exclude", "--backup-exclude", ".exclude", "Exclude", FREE, PRIVATE, level=13),
+        Field("include", "--backup-include", ".include", "Include", FREE, PRIVATE, level=13),
     ),
 }
 """The rows of each struct in a service spec."""

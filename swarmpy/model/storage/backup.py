@@ -9,6 +9,7 @@ from typing import Final
 from swarmpy.errors import not_found
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup_guard import BackupGuard
+from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.util.units import human_bytes
 
 DIRECTORY_ADVICE: Final = 'follow "Move a directory into a volume" in docs/guide/backups.md'
@@ -17,6 +18,8 @@ TRIAL_PARTS: Final = 13
 
 Each weekly trial downloads one part, which adds up to a third of the repository per month.
 """
+MAX_UNNAMED_BYTES: Final = 10 * 1024**3
+"""A directory that is larger at its first backup is saved only if the policy's `include` names it."""
 _MAX_CLOCK_LEAD_S: Final = 86400.0
 
 
@@ -98,6 +101,35 @@ def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[Back
     return list(map(matching, chosen, by_run))
 
 
+class BackupSource(Model, frozen=True):
+    """What a node saves in one repository.
+
+    Attributes:
+        path: a volume's name, or an absolute path on the node.
+        exclude: the patterns of the files to leave out, relative to the source.
+        max_bytes: a directory that is larger is left out; 0 for no limit.
+        is_dumped: the output of the dump command is saved instead of the files.
+    """
+
+    path: str
+    exclude: tuple[str, ...] = ()
+    max_bytes: int = 0
+    is_dumped: bool = False
+
+
+class Omission(enum.StrEnum):
+    """Why a service's backups leave out something that it writes to."""
+
+    EXCLUDED = "excluded"
+    SYSTEM_PATH = "system path"
+    FILE_SERVER = "file server"
+    DRIVER = "driver or device"
+    UNTIL_DEPLOY = "until its next deploy"
+    OLD_NODE = "until its node is upgraded"  # COMPAT(0.10.0)
+    TOO_LARGE = "too large"
+    MISSING = "missing"
+
+
 class SavedBackup(Model, frozen=True):
     """The result of a successful backup.
 
@@ -105,12 +137,16 @@ class SavedBackup(Model, frozen=True):
         retention_error: why expired backups could not be deleted afterwards.
         image_error: why a backup of the swarm's state lacks some of the uploaded images that its services use.
         is_first: the repository has no other backup.
+        pause_s: how long the tasks were paused.
+        left_out: the `Omission` for which the node has saved nothing; `point` is then empty.
     """
 
     point: BackupPoint
     retention_error: str = ""
     image_error: str = ""
     is_first: bool = False
+    pause_s: float = 0.0
+    left_out: str = ""
 
 
 class RestoredBackup(Model, frozen=True):
@@ -121,6 +157,7 @@ class RestoredBackup(Model, frozen=True):
         labels: the labels to give the new volume.
         service_id: the volume's service, whose image and restore command load the backup if it is a database dump.
             It is always set for backups that a deploy made before an update (`RestorePoint`).
+        directory: the path on the node that gets the files, if they do not go into a volume.
     """
 
     volume: str
@@ -128,12 +165,14 @@ class RestoredBackup(Model, frozen=True):
     point: BackupPoint
     labels: dict[str, str] = {}
     service_id: str = ""
+    directory: str = ""
 
 
 class LostData(Model, frozen=True):
     """A volume or directory that a replica has on a node that is down or removed.
 
-    `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data.
+    `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data. `directory_backup`
+    names the backups of a directory. It does not count for `has_backups`, since it is restored only on request.
     """
 
     source: str
@@ -143,6 +182,7 @@ class LostData(Model, frozen=True):
     node_id: str = ""
     node_name: str = ""
     has_backups: bool = False
+    directory_backup: str = ""
 
 
 class BackupWork(enum.StrEnum):
@@ -218,6 +258,10 @@ class BackupStatus(Model, frozen=True):
         labels: the volume's labels, which a restore sets again. They name the stack that owns the volume.
         overdue_at: the Unix time from which the lack of a newer backup is an issue.
         trial_part: which of the `TRIAL_PARTS` parts of the data the last trial restore read; 0 stands for all of them.
+        source: for a directory or a node's copy, the path or the volume. `volume` then only names the backups.
+        is_copy: other nodes have their own copies of the source, with separate backups.
+        pause_s: how long the last backup paused the tasks.
+        left_out: the `Omission` for which the data is not saved; empty if it is.
         guard: (feature level 13) written only through `manager/backups/guard.py`, also in the API's transactions.
     """
 
@@ -240,15 +284,25 @@ class BackupStatus(Model, frozen=True):
     image_error: str = ""
     trial_part: int = 0
     guard: BackupGuard | None = None
+    source: str = ""
+    is_copy: bool = False
+    pause_s: float = 0.0
+    left_out: str = ""
 
     @property
     def name(self) -> str:
-        return self.volume or "(swarm)"
+        """What users call the data, such as `db`, `/srv/db` or `db@node2`."""
+        return f"{self.source}@{self.node}" if self.is_copy else self.source or self.volume or "(swarm)"
+
+    @property
+    def directory(self) -> str:
+        """The path on the node; empty unless this is the status of a directory."""
+        return self.source if self.source.startswith("/") else ""
 
     @property
     def label(self) -> str:
         """`volume db` or `the swarm's state`, for messages."""
-        return f"volume {self.volume}" if self.volume else "the swarm's state"
+        return source_label(self.name) if self.volume else "the swarm's state"
 
     @property
     def error(self) -> str:

@@ -1,0 +1,36 @@
+"""The lookup of a backup's name from what a user calls it: a volume, a directory's path, or either with `@NODE`."""
+
+from __future__ import annotations
+
+from swarmpy.errors import invalid, not_found
+from swarmpy.manager.access.visibility import visible
+from swarmpy.manager.store.tables import BACKUPS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.storage.backup_scope import copy_backup_name
+from swarmpy.model.storage.mounts import normalize_source
+
+
+def resolve(view: StoreView, ref: str) -> str:
+    """Return the name of the backups that `ref` stands for. A name that the caller sees no status for is returned as is.
+
+    Raises:
+        SwarmError: INVALID_ARGUMENT if `ref` fits several backups, as for a volume of which each node has its own copy;
+            NOT_FOUND for a path without backups.
+    """
+    ref = normalize_source(ref)
+    statuses = [status for status in visible(view).all(BACKUPS) if status.volume and not status.is_barred]
+    found = [status for status in statuses if ref in (status.volume, status.name, status.source)]
+    if not found:
+        found = [status for status in statuses if ref == f"{status.source or status.volume}@{status.node}"]
+    # The backups from before a volume was spread over several nodes must not hide the newer ones of its copies.
+    found = [status for status in found if status.schedule] or [s for s in found if s.name == ref] or found
+    if len(found) > 1:
+        is_distinct = len({status.name for status in found}) == len(found)
+        names = sorted(status.name if is_distinct else status.volume for status in found)
+        raise invalid(f"{ref} has several separate backups: name one of {', '.join(names)}")
+    if found:
+        return found[0].volume
+    if ref.startswith("/"):
+        raise not_found(f"there is no backup of directory {ref}: see `swarmpy backup ls`")
+    volume, _, node = ref.partition("@")
+    return copy_backup_name(volume, node) if node else ref
