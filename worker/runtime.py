@@ -82,6 +82,7 @@ from swarmpy.worker.task.oom_watcher import watch_oom_kills
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
 from swarmpy.worker.taskhost.client import socket_path as task_host_socket
+from swarmpy.worker.volume.expiry import delete_expired_volumes
 
 if TYPE_CHECKING:
     from swarmpy.model.cluster.firewall import FirewallSettings
@@ -270,6 +271,7 @@ class TaskRuntime:
                     group.create_task(self.image_collector.run())
                 if self.containers is not None:
                     group.create_task(self.containers.unsaved_files.run(self.runner.started_tasks))
+                    group.create_task(delete_expired_volumes(self.containers.volume_catalog, self._clock))
                 if self.api is not None:
                     from swarmpy.worker.standalone.recovery import recover_execs_and_pauses, save_boot_marker
 

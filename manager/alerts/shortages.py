@@ -63,6 +63,10 @@ def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Sh
             f"remove or roll back a service that fills it; on {node.name}, run `swarmpy system df` and "
             "`swarmpy system prune`; or enlarge the disk"
         )
+        if disk.removed_volumes:
+            sizes = ((volume.name, volume.size_bytes) for volume in disk.removed_volumes)
+            cause += _largest("removed volumes that are still kept", sizes, human_bytes)
+            fix = f"have an admin delete removed volumes with `swarmpy volume rm --node {node.name} VOLUME`; {fix}"
         severity = Severity.CRITICAL if disk.fullness > DISK_CRITICAL else Severity.WARNING
         yield Shortage(Condition.DISK_USAGE, severity, summary, IssueAdvice(cause, fix))
 

@@ -9,7 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import transfers_pb2 as pb
 from swarmpy.client.call import Caller
-from swarmpy.errors import Code, SwarmError, not_found
+from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.model.storage.removed_volume import original_name
 from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import from_proto
 from swarmpy.util.ids import new_id
@@ -86,6 +87,24 @@ class Transfers:
         plan = await self.plan_import(name, node=node)
         planned, target = plan.transfer, self._on_node(plan.transfer.node_id)
         await target.volume_data.import_(planned.id, name, plan.labels, decompress_stream(archive, "the archive"))
+        return await self._start_import(planned)
+
+    async def recover(self, kept: str, *, node: str) -> VolumeTransfer:
+        """Start to give a volume that was set aside on `node` its former name again. Use `wait` for the outcome.
+
+        If another volume has that name, its data is kept.
+
+        Args:
+            kept: the volume's present name, such as `db.replaced-ID` or `db.removed-until-TIME`.
+        """
+        if not (name := original_name(kept)):
+            raise invalid(f"volume {kept} was not set aside: name a removed or replaced volume")
+        planned = (await self.plan_import(name, node=node)).transfer
+        await self._on_node(planned.node_id).volume_data.stage_recovery(planned.id, name, kept)
+        return await self._start_import(planned)
+
+    async def _start_import(self, planned: VolumeTransfer) -> VolumeTransfer:
+        name, target = planned.volumes[0], self._on_node(planned.node_id)
         request = pb.ImportVolumeRequest(
             request_id=self._call.request_id(), name=name, node=planned.node_id, transfer_id=planned.id
         )

@@ -59,6 +59,12 @@ class VolumeData:
 
         await self._call.upload(self._stub.Import, requests(), _IMPORT_TIMEOUT_S)
 
+    async def stage_recovery(self, transfer_id: str, name: str, kept: str) -> None:
+        async def requests() -> AsyncIterator[pb.VolumeChunk]:
+            yield pb.VolumeChunk(name=name, transfer_id=transfer_id, recovers=kept)
+
+        await self._call.upload(self._stub.Import, requests(), _SLOW_TIMEOUT_S)
+
 
 def _volumes(transfer: VolumeTransfer) -> pb.TransferVolumes:
     return pb.TransferVolumes(transfer_id=transfer.id, names=transfer.volumes)

@@ -66,9 +66,13 @@ class Volumes:
         response = await self._call(self._stub.ListOfStack, pb.StackVolumeRequest(stack=stack))
         return [from_proto(volume, LocalVolume) for volume in response.volumes]
 
-    async def remove_of_stack(self, stack: str, name: str) -> None:
-        """Remove a named volume that was created for a stack, if the volume is unused."""
-        await self._call(self._stub.RemoveOfStack, pb.StackVolumeRequest(stack=stack, name=name), PRUNE_TIMEOUT_S)
+    async def remove_of_stack(self, stack: str, name: str) -> str:
+        """Remove a named volume that was created for a stack, if the volume is unused.
+
+        A deployer only sets it aside. Return the name under which it is kept, or "" if it was deleted.
+        """
+        request = pb.StackVolumeRequest(stack=stack, name=name)
+        return (await self._call(self._stub.RemoveOfStack, request, PRUNE_TIMEOUT_S)).kept_as
 
     async def prune(
         self, *, every: bool = False, labels: Mapping[str, str] | None = None, kept: Mapping[str, str] | None = None

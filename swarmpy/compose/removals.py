@@ -12,6 +12,7 @@ from swarmpy.model.deploys.restrictions import RESTRICTIONS
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import ModeKind, enum_name
+from swarmpy.model.storage.mounts import backed_up_mounts
 
 _MAX_PORTS: Final = 5
 
@@ -31,15 +32,18 @@ class Removal(NamedTuple):
 
 
 def find_removals(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec], *, prune: bool) -> list[Removal]:
-    """Return what the deployed services lose. A route or a port that moves to another service is not lost."""
+    """Return what the deployed services lose. A route, a port or a backup that moves to another service is not lost."""
     after = ({} if prune else {spec.name: spec for spec in deployed}) | {spec.name: spec for spec in desired}
     routes = {route.address: route for spec in after.values() for route in spec.routes}
     ports = {_port_key(spec, port) for spec in after.values() for port in spec.endpoint.ports if port.publish}
+    saved = {mount.source for spec in after.values() if spec.backup for mount in backed_up_mounts(spec.task)}
     found = []
     for spec in sorted(deployed, key=lambda spec: spec.name):
         settings = list(_lost_routes(spec, routes))
         if spec.backup is not None and (spec.name not in after or after[spec.name].backup is None):
-            settings.append("the backup schedule")
+            volumes = {mount.source for mount in backed_up_mounts(spec.task)}
+            if not volumes or not volumes <= saved:
+                settings.append("the backup schedule")
         if (lost_ports := _lost_ports(spec, ports)) or settings:
             found.append(Removal(spec.name, settings, lost_ports))
     return found

@@ -83,6 +83,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             await repository.points()  # fails soon if this node cannot reach the target
             data = await data_directory(volumes, request.destination)
             await restore_files(repository, from_proto(request.point, BackupPoint), data, self._clock)
+        await volumes.date_restored(request.destination, request.repository.volume, request.point.created_at)
         return pb.NodeBackupsResponse()
 
     async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:

@@ -15,6 +15,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.model.spec.labels import PruneFilter
+from swarmpy.model.storage.removed_volume import deletion_time
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error, owning_stack
 from swarmpy.util.trees import disk_usage_bytes
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively, run_tree_operation
@@ -136,11 +137,23 @@ class VolumeApi:
         await self._catalog.wait_for_expected(stack)
         return [volume for volume in await self.list() if _is_of_stack(volume, stack, name_prefix)]
 
-    async def remove_of_stack(self, stack: str, name_prefix: str, name: str) -> None:
-        """Delete one of the volumes of `list_of_stack`. Raises like `remove`, and NOT_FOUND for any other volume."""
+    async def remove_of_stack(self, stack: str, name_prefix: str, name: str) -> str:
+        """Remove one of the volumes of `list_of_stack`. Raises like `remove`, and NOT_FOUND for any other volume.
+
+        A deployer's call has a `name_prefix`, and only sets the volume aside. Return the name under which it is kept.
+        """
         if not _is_of_stack(await self.get(name), stack, name_prefix):
             raise not_found(f"there is no volume {name!r} on this node")
+        if name_prefix:
+            return await self._catalog.discard(name)
         await self.remove(name)
+        return ""
+
+    async def date_restored(self, staging: str, original: str, saved_at: float) -> None:
+        """Give a restore's staging volume the age of the volume that was backed up, if that is still on this node."""
+        source = await asyncio.to_thread(self._catalog.local.find, original)
+        if source is not None and source.data_since <= saved_at:
+            await asyncio.to_thread(self._catalog.local.amend, staging, data_since=source.data_since)
 
     async def prune(self, prune_filter: PruneFilter, *, every: bool) -> PrunedVolumes:
         """Delete unused anonymous volumes. If `every` is set, also delete unused named volumes.
@@ -170,6 +183,8 @@ class VolumeApi:
 
 
 def _is_of_stack(volume: LocalVolume, stack: str, name_prefix: str) -> bool:
+    if name_prefix and deletion_time(volume.name) is not None:
+        return False  # only admins may touch a volume that was set aside
     is_named = ANONYMOUS not in volume.labels and volume.name.startswith(name_prefix)
     return is_named and bool(stack) and owning_stack(volume.labels) == stack
 

@@ -18,7 +18,9 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.removed_volume import deletion_time
 from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL, owning_stack
+from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import short_id
@@ -131,6 +133,8 @@ class VolumeCatalog:
             if found.driver:
                 _check_plugin_options(found, wanted)
                 return found
+            if _is_unclaimed_copy(found) and owning_stack(wanted.labels):
+                found = await asyncio.to_thread(self.local.amend, found.name, labels={**wanted.labels, **found.labels})
             return await self._apply_options(found, wanted, update=update)
 
     async def create(self, wanted: Volume) -> Volume:
@@ -145,6 +149,11 @@ class VolumeCatalog:
         return found
 
     async def _ensure(self, wanted: Volume) -> Volume:
+        if deletion_time(wanted.name) is not None:
+            raise precondition(
+                f"{wanted.name} is the name of a removed volume, which nothing may use: choose another name, or have an "
+                f"admin run `swarmpy volume recover {wanted.name}`"
+            )
         if wanted.driver not in ("", LOCAL):
             return await self._ensure_in_plugin(self.drivers.get(wanted.driver), wanted)
         if wanted.task_id:
@@ -267,6 +276,31 @@ class VolumeCatalog:
             else:
                 await run_tree_operation(partial(self.local.remove, name, gives_up_data=gives_up_data))
 
+    async def discard(self, name: str, *, gives_up_data: bool = True) -> str:
+        """Remove a volume without an admin's consent, and return the name under which its data is kept for a while.
+
+        Every removal that a deployer can cause goes through here. The name is empty for a volume with driver options,
+        whose data is elsewhere and stays there.
+
+        Raises:
+            SwarmError: as for `remove`; PERMISSION_DENIED for a plugin's volume, which cannot be set aside.
+        """
+        async with self.lock(name):
+            if (found := await self.find(name)) is None:
+                raise not_found(f"there is no volume {name!r} on this node")
+            if driver := found.volume.driver:
+                raise SwarmError(
+                    Code.PERMISSION_DENIED,
+                    f"the driver {driver} would delete the data of volume {name} for good: ask an admin to remove it",
+                )
+            await self._check_unused(found, ())
+            if found.volume.options:
+                await run_tree_operation(partial(self.local.remove, name, gives_up_data=gives_up_data))
+                return ""
+            kept = await run_to_completion(asyncio.to_thread(self.local.set_aside, name, gives_up_data=gives_up_data))
+        _log.info("volume_set_aside", volume=name, kept_as=kept)
+        return kept
+
     async def _check_unused(self, found: VolumeWithPath, ignoring: Collection[str]) -> None:
         if users := (await self.users.usage()).containers_using(*found).difference(ignoring):
             raise precondition(
@@ -326,6 +360,14 @@ class VolumeCatalog:
         While it is held, the volume is neither given to a container nor removed.
         """
         return self._locks.setdefault(name, asyncio.Lock())
+
+
+def _is_unclaimed_copy(volume: Volume) -> bool:
+    """Return whether a restore or an import has created a volume that belongs to no stack, and that is still unused.
+
+    It takes the labels of its first mount, as a volume that the mount has created would.
+    """
+    return TRANSFER_LABEL in volume.labels and not volume.used_at and not owning_stack(volume.labels)
 
 
 def _check_owner(found: Volume, wanted: Volume) -> None:

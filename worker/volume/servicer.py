@@ -41,8 +41,8 @@ class VolumesServicer(volumes_pb2_grpc.VolumesServicer):
         return pb.ListVolumesResponse(volumes=map(_volume_to_proto, volumes))
 
     async def RemoveOfStack(self, request: pb.StackVolumeRequest, context: Any) -> pb.RemoveVolumeResponse:
-        await self._api.remove_of_stack(request.stack, request.name_prefix, request.name)
-        return pb.RemoveVolumeResponse()
+        kept = await self._api.remove_of_stack(request.stack, request.name_prefix, request.name)
+        return pb.RemoveVolumeResponse(kept_as=kept)
 
     async def Prune(self, request: pb.PruneVolumesRequest, context: Any) -> pb.PruneVolumesResponse:
         filters = PruneFilter(dict(request.labels), dict(request.kept_labels))

@@ -29,6 +29,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.base import Model
+from swarmpy.model.storage.removed_volume import kept_until, removed_name
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL, check_volume_name, is_volume_name
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
@@ -97,6 +98,8 @@ class Volume(Model, frozen=True):
         first_options: its options before they were first changed.
         used_at, used_by: when the volume was last given to a replica for writing, and to which replica.
         directories: the identities of the directories in which replicas have used the data, latest first.
+        data_since: when the data began, which is before `created_at` if it came from elsewhere; 0 if that is unknown.
+        recovers: for an empty staging volume, the volume that takes its place in the swap.
     """
 
     name: str
@@ -113,6 +116,8 @@ class Volume(Model, frozen=True):
     used_by: str = ""
     directories: tuple[DataDirectory, ...] = ()
     first_start: FirstStart | None = None
+    data_since: float = 0.0
+    recovers: str = ""
 
     def has_left(self, directory: DataDirectory) -> bool:
         """Return whether the volume's data has left `directory`, as with the mount point of an unmounted disk."""
@@ -308,7 +313,9 @@ class VolumeStore:
             raise SwarmError(Code.RESOURCE_EXHAUSTED, message) from error
         if found is not None:
             return found
-        created = self._write(msgspec.structs.replace(wanted, created_at=self._clock.now()))
+        now = self._clock.now()
+        is_new_data = not wanted.options and TRANSFER_LABEL not in wanted.labels and self.is_empty(name)
+        created = self._write(msgspec.structs.replace(wanted, created_at=now, data_since=now if is_new_data else 0.0))
         self._on_change("create", name, LOCAL)
         return created
 
@@ -323,6 +330,11 @@ class VolumeStore:
             changed = self._write(self.get(name).with_options(options))
         self._on_change("update", name, LOCAL)
         return changed
+
+    def amend(self, name: str, **fields: object) -> Volume:
+        """Change fields of a volume's record. Raises NOT_FOUND."""
+        with self._write_lock:
+            return self._write(msgspec.structs.replace(self.get(name), **fields))
 
     def share(self, name: str) -> None:
         """Make an anonymous volume outlive its task, unless it is gone already."""
@@ -417,7 +429,7 @@ class VolumeStore:
         """Rename the volume `name`, if there is one, to `replaced`, and `staged` to `name`. Raises like `rename`."""
         self._rename_all({name: replaced, staged: name} if (self._root / name).exists() else {staged: name})
 
-    def _rename_all(self, new_names: Mapping[str, str]) -> None:
+    def _rename_all(self, new_names: Mapping[str, str], removal_key: str = "") -> None:
         """Rename volumes in order, and undo the renames if one fails. Listeners are notified only after all succeed."""
         try:
             with self._write_lock, contextlib.ExitStack() as undo:
@@ -425,6 +437,9 @@ class VolumeStore:
                     undo.callback((self._root / old).rename(self._root / new).rename, self._root / old)
                 sync_directory(self._root)
                 undo.pop_all()
+                if removal_key:
+                    self.removals.add(removal_key)
+                    self.removals.save()
         except OSError as error:
             raise precondition(f"cannot rename a volume in {self._root}: {error.strerror}") from error
         for old, new in new_names.items():
@@ -453,6 +468,16 @@ class VolumeStore:
         with self._write_lock:
             self.removals.save()  # saved last, because a full disk has space only after the deletion
         self._on_change("destroy", name, LOCAL)
+
+    def set_aside(self, name: str, *, gives_up_data: bool = True) -> str:
+        """Remove a volume as `remove` does, but keep its data for a while. Return the name under which it is kept."""
+        volume = self.get(name)
+        until = kept_until(volume.data_since, self._clock.now())
+        while (self._root / (kept := removed_name(name, until))).exists():
+            until += 1
+        key = VolumeCopy(volume.created_at).removal_key(name) if gives_up_data else ""
+        self._rename_all({name: kept}, removal_key=key)
+        return kept
 
     def _rename_for_removal(self, name: str) -> Path:
         """Rename a volume's directory to a temporary name and return its path. On a full disk it stays in place."""

@@ -82,7 +82,9 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
             fill((result := pb.RsyncMessage()).check, check)
             await context.write(result)
             return
-        async with self._transfers.open_staging(transfer_id, begin.name, header.labels, header.size_bytes) as staging:
+        async with self._transfers.open_staging(
+            transfer_id, begin.name, header.labels, header.size_bytes, header.data_since
+        ) as staging:
             in_place = await staging.can_write_in_place(rsync)  # meanwhile, the sender looks for its changed files
             command = rsync.copy(in_place=in_place, sparse=not header.has_no_holes)
             async with open_stream(staging) as stream:
@@ -125,6 +127,9 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
 
     async def Import(self, requests: AsyncIterator[pb.VolumeChunk], context: Any) -> pb.VolumeDataResponse:
         first = await anext(requests, pb.VolumeChunk())
+        if first.recovers:
+            await self._transfers.stage_recovery(_checked_id(first.transfer_id), first.name, first.recovers)
+            return pb.VolumeDataResponse()
         archive = _data(first.data, requests)
         await self._transfers.import_(_checked_id(first.transfer_id), first.name, archive, dict(first.labels))
         return pb.VolumeDataResponse()

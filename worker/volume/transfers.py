@@ -50,6 +50,7 @@ class SourceHeader:
     lists_all_changes: bool
     rsync_version: tuple[int, ...]
     has_no_holes: bool
+    data_since: float
 
 
 class VolumeTransfers:
@@ -93,7 +94,9 @@ class VolumeTransfers:
             size_bytes = await self._size_bytes(name) if measure else 0
             has_no_holes = measure and not await self._has_holes(name)
             started_at = checkpoint(self._clock)
-            yield SourceHeader(volume.labels, size_bytes, started_at, lists_all_changes, version, has_no_holes)
+            yield SourceHeader(
+                volume.labels, size_bytes, started_at, lists_all_changes, version, has_no_holes, volume.data_since
+            )
 
     async def list_changed(self, name: str, since: float, until: float, sink: Sink, *, is_final: bool) -> None:
         """Send the NUL-terminated paths of the files that changed between two rsync passes, at `since` and `until`."""
@@ -112,7 +115,7 @@ class VolumeTransfers:
 
     @asynccontextmanager
     async def open_staging(
-        self, transfer_id: str, name: str, labels: Mapping[str, str], size_bytes: int = 0
+        self, transfer_id: str, name: str, labels: Mapping[str, str], size_bytes: int = 0, data_since: float = 0.0
     ) -> AsyncIterator[StagingVolume]:
         """Create and lock a staging volume, which receives the new data for the volume `name`.
 
@@ -120,7 +123,9 @@ class VolumeTransfers:
         """
         check_volume_name(name)
         staged = staging_name(name, transfer_id)
-        await self._catalog.create(Volume(name=staged, labels=staging_labels(labels, transfer_id), driver=LOCAL))
+        wanted = Volume(name=staged, labels=staging_labels(labels, transfer_id), driver=LOCAL)
+        if (await self._catalog.create(wanted)).data_since != data_since:
+            await asyncio.to_thread(self._store.amend, staged, data_since=data_since)
         await self.check_replaceable(transfer_id, name)
         directory = self._store.data_dir(staged)
         async with exclusive_directory(directory) as lock:
@@ -173,6 +178,15 @@ class VolumeTransfers:
                 await run_to_completion(self._catalog.remove(staged))
             raise
 
+    async def stage_recovery(self, transfer_id: str, name: str, kept: str) -> None:
+        """Prepare to replace the volume `name` with `kept`, which was set aside.
+
+        The staging volume stays empty and only points to `kept`, because a failed transfer deletes it.
+        """
+        source = await asyncio.to_thread(self._store.get, kept)
+        async with self.open_staging(transfer_id, name, source.labels):
+            await asyncio.to_thread(self._store.amend, staging_name(name, transfer_id), recovers=kept)
+
     async def swap(self, transfer_id: str, names: Sequence[str]) -> list[str]:
         """Replace volumes with their staging volumes, and return the names under which the old volumes are kept.
 
@@ -189,16 +203,28 @@ class VolumeTransfers:
                     await locks.enter_async_context(self._lock_for_swap(transfer_id, name))
                     pending.append(name)
             for name in pending:
-                staged, replaced = staging_name(name, transfer_id), replaced_name(name, transfer_id)
-                await run_to_completion(asyncio.to_thread(self._store.swap, name, staged, replaced))
+                await run_to_completion(asyncio.to_thread(self._swap, transfer_id, name))
         kept = [replaced_name(name, transfer_id) for name in names]
         return await asyncio.to_thread(lambda: [name for name in kept if self._store.find(name) is not None])
+
+    def _swap(self, transfer_id: str, name: str) -> None:
+        staged = self._store.get(staging_name(name, transfer_id))
+        if staged.recovers:
+            # The managers know the old `created_at` as that of a removed or outdated copy, so take a new identity.
+            identity = {"created_at": staged.created_at, "used_at": 0.0, "used_by": "", "directories": ()}
+            self._store.amend(staged.recovers, labels=staged.labels, **identity)
+        self._store.swap(name, staged.recovers or staged.name, replaced_name(name, transfer_id))
+        if staged.recovers:
+            self._store.remove(staged.name, gives_up_data=False)
 
     @asynccontextmanager
     async def _lock_for_swap(self, transfer_id: str, name: str) -> AsyncIterator[None]:
         staged = staging_name(name, transfer_id)
-        async with self._catalog.lock(staged), self.open_staged(transfer_id, name):
-            for volume in (name, staged):
+        async with self._catalog.lock(staged), self.open_staged(transfer_id, name), AsyncExitStack() as locks:
+            if kept := (await asyncio.to_thread(self._store.get, staged)).recovers:
+                await locks.enter_async_context(self._catalog.lock(kept))
+                await asyncio.to_thread(self._store.get, kept)
+            for volume in filter(None, (name, staged, kept)):
                 _refuse_users(volume, await self._running_users(volume))
             await self._sync(staged)
             yield

@@ -70,7 +70,7 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         if method == WRITE_BLOB:
             first = authorize_blob_write(self._store.view(), first, node.id)
         elif not caller.is_admin and method in STACK_VOLUME_CALLS:
-            first = authorize_stack_volume_call(method, first)
+            first = authorize_stack_volume_call(self._store.view(), method, first, node)
         elif not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
         if policy_of(method).audit is not Audit.CHANGES:

@@ -8,10 +8,14 @@ from typing import Any, Final
 from google.protobuf.message import DecodeError
 
 from swarmpy.api.v1 import transfers_pb2, volumes_pb2
-from swarmpy.errors import invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.access.audit import AuditTarget
 from swarmpy.model.access.users import Role
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.version_order import is_earlier_release
 from swarmpy.rpc.policy import PACKAGE
 
 STACK_VOLUME_CALLS: Final = (f"{PACKAGE}Volumes/ListOfStack", f"{PACKAGE}Volumes/RemoveOfStack")
@@ -25,7 +29,7 @@ _REQUESTS: Final[Mapping[str, Any]] = {
 """The message type of each method's first request. Its `name` field names the volume."""
 
 
-def authorize_stack_volume_call(method: str, data: bytes) -> bytes:
+def authorize_stack_volume_call(view: StoreView, method: str, data: bytes, node: Node) -> bytes:
     """Return the request to relay. Raises PERMISSION_DENIED unless the caller is a deployer of the stack that it names.
 
     Only volumes whose names have the stack's prefix count as the stack's. The stack label is not enough, since an admin
@@ -34,6 +38,14 @@ def authorize_stack_volume_call(method: str, data: bytes) -> bytes:
     caller, request = current_caller(), _decode(method, data)
     if not request.stack or not caller.may(Role.DEPLOYER, request.stack):
         raise caller.denied("remove a stack's volumes", Role.DEPLOYER, request.stack)
+    # COMPAT(0.10.0): a node of 0.8.0 deletes the volume instead of setting it aside.
+    is_protected = method.endswith("/RemoveOfStack") and cluster_level(view) >= features.PROTECTIONS
+    if is_protected and is_earlier_release(node.description.engine_version):
+        raise SwarmError(
+            Code.PERMISSION_DENIED,
+            f"node {node.name} runs an earlier release, which would delete volume {request.name} for good: ask an "
+            "admin to upgrade the node, or to remove the volume",
+        )
     request.name_prefix = f"{request.stack}_"
     return bytes(request.SerializeToString())
 

@@ -8,8 +8,11 @@ from typing import TYPE_CHECKING, NamedTuple
 from swarmpy.cli.confirmation import confirm
 from swarmpy.cli.console import SessionConsole
 from swarmpy.cli.session import Session
+from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.model.storage.removed_volume import deletion_time
+from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.workload.service import Service
 
 if TYPE_CHECKING:
@@ -35,6 +38,7 @@ async def remove_stacks_without_volumes(
     # Listing volumes takes a request to every node, so a stack without mounts is spared that.
     stacks = sorted({service.stack for service in services if service.effective_spec.task.container.mounts})
     kept, is_complete = await _find(session, client, stacks, warns=False) if stacks else ([], True)
+    kept = [volume for volume in kept if deletion_time(volume.name) is None]
     for volume in kept:
         session.warn(f"Keeping volume {volume}")
     if not is_complete:
@@ -48,16 +52,15 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
     from swarmpy.deploy.remove import remove_stacks
 
     found, is_complete = session.run(lambda client: _find(session, client, names))
-    users = users_in_other_stacks(
-        (listed.service for listed in session.run(lambda client: client.services.list())), names
-    )
+    services = [listed.service for listed in session.run(lambda client: client.services.list())]
+    users = users_in_other_stacks(services, names)
     for volume in (volume for volume in found if volume.name in users):
         session.warn(f"Warning: volume {volume} will be kept: service {users[volume.name]} mounts it")
     volumes = [volume for volume in found if volume.name not in users]
     if asks and not _confirm(session, volumes):
         session.echo("Nothing was removed.")
         return 1
-    console = SessionConsole(session)
+    console, used = SessionConsole(session), _used_volumes(session, names)
     session.run(lambda client: remove_stacks(session, console, client, names, detach=False, gives_up_missing_data=True))
     is_removed = session.run(lambda client: _remove_all(session, client, volumes))
 
@@ -70,7 +73,29 @@ def remove_stacks_with_volumes(session: Session, names: Sequence[str], *, asks: 
         session.echo("Those volumes were kept.")
         return 1
     is_removed &= session.run(lambda client: _remove_all(session, client, rescued))
+    accounted = {*users, *(volume.name for volume in (*found, *later))}
+    for name in used:
+        if name not in accounted and is_complete:
+            session.warn(f"Keeping volume {name}, which was not created for the stack: an admin can remove it")
+    session.run(lambda client: _name_backups(session, client, names, users))
     return int(not (is_removed and is_complete and is_still_complete))
+
+
+def _used_volumes(session: Session, stacks: Collection[str]) -> list[str]:
+    """Return the volumes that the stacks' replicas have written to. The list of backups has all of them."""
+    statuses = session.run(lambda client: client.backups.list())
+    in_use = (status for status in statuses if status.stack in stacks and (status.schedule or not status.latest))
+    return sorted({status.volume for status in in_use if is_volume_name(status.volume)})
+
+
+async def _name_backups(session: Session, client: Client, stacks: Collection[str], kept: Collection[str]) -> None:
+    """Name the backups that outlive the stacks' volumes, since they still hold the data."""
+    for status in await client.backups.list():
+        if status.stack in stacks and status.latest is not None and status.volume not in kept:
+            session.warn(
+                f"Keeping the backups of volume {status.volume} in {status.target}. To delete them, an admin runs "
+                f"`swarmpy backup rm {status.volume}`."
+            )
 
 
 def _confirm(session: Session, volumes: Sequence[StackVolume]) -> bool:
@@ -126,7 +151,7 @@ async def _remove(session: Session, client: Client, volume: StackVolume) -> bool
 
     session.echo(f"Removing volume {volume}")
     try:
-        await retry(
+        kept = await retry(
             lambda: client.on_node(volume.node.id).volumes.remove_of_stack(volume.stack, volume.name),
             session.clock or SystemClock(),
             when=lambda error: error.code is Code.FAILED_PRECONDITION,
@@ -137,4 +162,8 @@ async def _remove(session: Session, client: Client, volume: StackVolume) -> bool
         if error.code is not Code.NOT_FOUND:  # a plugin's volume is gone once any node has removed it
             session.warn(f"Error: {error.message}")
             return False
+    else:
+        if kept and (until := deletion_time(kept)):
+            recover = f"swarmpy volume recover --node {volume.node.name} {kept}"
+            session.echo(f"Its data is set aside until {format_timestamp(int(until))}; an admin can run `{recover}`.")
     return True

@@ -19,6 +19,7 @@ from swarmpy.cli.output.formats import list_options, show_list, show_objects
 from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.adopt import adopt
+from swarmpy.cli.volume.recover import recover
 from swarmpy.cli.volume.restore import restore
 from swarmpy.cli.volume.transfers import cancel, export, import_, move, transfers
 from swarmpy.docker_json.filters import VOLUME_FILTERS, matches_volume
@@ -54,7 +55,7 @@ def volume() -> None:
     """Manage the volumes of a node, and move, restore and import the swarm's volumes."""
 
 
-for _command in (adopt, cancel, export, import_, move, restore, transfers):
+for _command in (adopt, cancel, export, import_, move, recover, restore, transfers):
     volume.add_command(_command)
 
 

@@ -54,7 +54,7 @@ class DiskSample(Model, frozen=True):
 
     `inode_ratio` is the highest used fraction of inodes among the node's file systems. If the disk is fuller than the
     ratio `DISK_RECOVERED`, `consumers` lists the tasks and volumes that use the most bytes, and those that use the most
-    inodes.
+    inodes. `removed_volumes` then has the largest volumes that were set aside, under their plain names.
     """
 
     path: Annotated[str, msgspec.Meta(max_length=4096)]
@@ -62,6 +62,7 @@ class DiskSample(Model, frozen=True):
     total_bytes: Size
     inode_ratio: Annotated[float, msgspec.Meta(ge=0, le=1)] = 0.0
     consumers: Annotated[tuple[DiskConsumer, ...], msgspec.Meta(max_length=2 * MAX_CONSUMERS)] = ()
+    removed_volumes: Annotated[tuple[DiskConsumer, ...], msgspec.Meta(max_length=MAX_CONSUMERS)] = ()
 
     @property
     def byte_ratio(self) -> float:

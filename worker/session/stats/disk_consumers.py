@@ -15,6 +15,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, MAX_NAME_LENGTH, DiskConsumer, DiskSample
+from swarmpy.model.storage.removed_volume import deletion_time
 from swarmpy.util.clock import Clock
 from swarmpy.util.trees import measure_tree
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
@@ -39,6 +40,7 @@ class DiskConsumerFinder:
         self._measure, self._clock = measure, clock
         self._is_needed = asyncio.Event()
         self._largest: tuple[DiskConsumer, ...] = ()
+        self._removed: tuple[DiskConsumer, ...] = ()
         self._measured_fullness = self._expires_s = 0.0
 
     def with_consumers(self, disk: DiskSample) -> DiskSample:
@@ -47,11 +49,11 @@ class DiskConsumerFinder:
         If the disk is nearly full, also start a new search when one is due.
         """
         if disk.fullness <= DISK_RECOVERED:
-            self._largest, self._measured_fullness = (), 0.0
+            self._largest, self._removed, self._measured_fullness = (), (), 0.0
         elif abs(disk.fullness - self._measured_fullness) >= MIN_CHANGE or self._clock.monotonic() >= self._expires_s:
             self._measured_fullness = disk.fullness
             self._is_needed.set()
-        return msgspec.structs.replace(disk, consumers=self._largest)
+        return msgspec.structs.replace(disk, consumers=self._largest, removed_volumes=self._removed)
 
     async def run(self) -> None:
         """Run until cancelled."""
@@ -63,6 +65,8 @@ class DiskConsumerFinder:
             except (SwarmError, OSError) as error:
                 _log.warning("disk_consumers_unknown", error=str(error))
                 found = []
+            removed = [consumer for consumer in found if deletion_time(consumer.name) is not None]
+            self._removed = tuple(heapq.nlargest(MAX_CONSUMERS, removed, key=attrgetter("size_bytes")))
             ranked = (heapq.nlargest(MAX_CONSUMERS, found, key=attrgetter(key)) for key in ("size_bytes", "inodes"))
             self._largest = tuple(dict.fromkeys(consumer for ranking in ranked for consumer in ranking))
             self._expires_s = started_s + (self._clock.monotonic() - started_s) / MAX_TIME_SHARE
@@ -86,6 +90,7 @@ async def measure_consumers(
             path = containers.volumes.host_path(volume)
             user = min(filter(None, map(names.get, usage.containers_using(volume, str(path)))), default="")
             name = f"volume {volume.name} of {user}" if user else f"volume {volume.name}"
+            name = name if deletion_time(volume.name) is None else volume.name
             yield DiskConsumer(name[:MAX_NAME_LENGTH], *await jobs.run(partial(measure_tree, path)))
 
 

@@ -1,0 +1,58 @@
+"""The deletion of removed volumes whose time is over. See `swarmpy.model.storage.removed_volume`."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+import structlog
+
+from swarmpy.errors import SwarmError
+from swarmpy.model.storage.removed_volume import REMOVED_GLOB, deletion_time
+from swarmpy.util.aio.cancellation import race
+from swarmpy.util.clock import Clock
+from swarmpy.worker.volume.catalog import VolumeCatalog
+from swarmpy.worker.volume.store import VolumeStore
+
+CHECK_INTERVAL_S: Final = 60.0
+"""The longest time between two checks. The deadlines are wall-clock times, and that clock may be set."""
+_log: Final = structlog.get_logger()
+
+
+async def delete_expired_volumes(catalog: VolumeCatalog, clock: Clock) -> None:
+    """Delete each removed volume when its time is over, until cancelled."""
+    loop, has_changed = asyncio.get_running_loop(), asyncio.Event()
+
+    def listen(name: str) -> None:
+        if deletion_time(name) is not None:
+            loop.call_soon_threadsafe(has_changed.set)
+
+    with catalog.local.watched(listen):
+        while True:
+            has_changed.clear()
+            try:
+                deadlines = await asyncio.to_thread(_deadlines, catalog.local)
+            except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
+                _log.warning("volume_listing_failed", reason=str(error))
+                deadlines = {}
+            now = clock.now()
+            for name in [name for name, deadline in deadlines.items() if deadline <= now]:
+                await _delete(catalog, name)
+            delays_s = [deadline - now for deadline in deadlines.values() if deadline > now]
+            await race(has_changed.wait(), clock.sleep(min([CHECK_INTERVAL_S, *delays_s])))
+
+
+def _deadlines(store: VolumeStore) -> dict[str, float]:
+    """Return when each removed volume is to be deleted. A volume that is being recovered is left out."""
+    deadlines = {volume.name: deletion_time(volume.name) for volume in store.list(REMOVED_GLOB)}
+    recovered = {volume.recovers for volume in store.list("*.incoming-*")} if deadlines else set()
+    return {name: deadline for name, deadline in deadlines.items() if deadline is not None and name not in recovered}
+
+
+async def _delete(catalog: VolumeCatalog, name: str) -> None:
+    try:
+        await catalog.remove(name, gives_up_data=False)
+    except (SwarmError, OSError) as error:
+        _log.warning("removed_volume_not_deleted", volume=name, reason=str(error))
+    else:
+        _log.info("removed_volume_deleted", volume=name)
