@@ -84,6 +84,7 @@ class Reason(enum.StrEnum):
     AFFINITY = "affinity"
     ANTI_AFFINITY = "anti_affinity"
     WAITING_FOR_OTHER_COPY = "waiting_for_other_copy"
+    SWARM_IS_DRILL = "swarm_is_drill"
     WAITING_FOR_VOLUME = "waiting_for_volume"
     NO_FREE_ADDRESS = "no_free_address"
     ALLOCATION_FAILED = "allocation_failed"

@@ -55,6 +55,7 @@ class Assignment(Model, frozen=True):
     `reports_image_volumes` is set, the node reports the paths that need a named volume
     (`swarmpy.model.storage.image_volumes`). `first_start_s` is how long a first start on new data may take, or 0 if it
     is a start like any other. `accepts_data` means that a user has accepted the task's half initialized volumes.
+    `is_confined` means that the swarm is a drill, so the task gets no outbound access.
 
     `file_fate` and `continues` pass a container's own files from one task of a replica to the next, and `acknowledged`
     names the service's rescued files that the node may delete. See `swarmpy.worker.executor.container.kept_files`.
@@ -90,6 +91,7 @@ class Assignment(Model, frozen=True):
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
+    is_confined: bool = False
     restart: LocalRestartPolicy | None = None
     health: HealthPolicy | None = None
     check_context: CheckContext | None = None
@@ -157,6 +159,7 @@ class UnresolvedAssignment:
     reports_image_volumes: bool = False
     first_start_s: float = 0.0
     accepts_data: bool = False
+    is_confined: bool = False
     restart: LocalRestartPolicy | None = None
     health: HealthPolicy | None = None
     check_context: CheckContext | None = None
@@ -247,6 +250,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         reports_image_volumes=row.reports_image_volumes,
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
+        is_confined=row.is_confined,
         restart=row.restart,
         check_context=row.check_context,
         health=row.health,
@@ -293,6 +297,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         reports_image_volumes=new.reports_image_volumes,
         version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
+        is_confined=new.is_confined,
         restart=new.restart,
         check_context=context,
         health=new.health,

@@ -267,6 +267,7 @@ class TaskRuntime:
                 if self.networks is not None:
                     group.create_task(self.names.run())
                     group.create_task(self.networks.run())
+                    group.create_task(self.networks.end_confinements(self.runner.started_tasks))
                 if self.image_collector is not None:
                     group.create_task(self.image_collector.run())
                 if self.containers is not None:

@@ -27,6 +27,7 @@ from swarmpy.manager.backups.targets import (
     unseal_access,
     with_ownership,
 )
+from swarmpy.manager.policy.drill import end_drill
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
@@ -87,6 +88,8 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
             _check_new_target(tx, target.name, target.url)
             sealed = seal_access(tx, target.id, access, self._random_bytes)
             tx.create(BACKUP_TARGETS, replace(target, sealed_access=sealed))
+            if request.take_over:
+                end_drill(tx)
 
         await self._store.update(change, request_id=request_id)
         return pb.BackupsResponse()
@@ -104,6 +107,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         target = replace(target, url=access.url, state_keep_s=_state_keep_s(request, target.state_keep_s))
         if not is_read_only or access != unseal_access(view, target):
             await self._calls.open_target(repository_access(access), is_read_only=is_read_only)
+        takes_over = not is_read_only and target.ownership is not Ownership.OWN
         if not is_read_only:
             target = await self._owned(view, target, repository_access(access), take_over=request.take_over)
         elif request.is_read_only and target.ownership is not Ownership.OWN:
@@ -112,6 +116,8 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         def change(tx: Transaction) -> None:
             sealed = seal_access(tx, target.id, access, self._random_bytes)
             tx.update(BACKUP_TARGETS, replace(target, sealed_access=sealed, is_read_only=is_read_only))
+            if takes_over:
+                end_drill(tx)
 
         await self._store.update(change, request_id=request_id)
         return pb.BackupsResponse()

@@ -11,6 +11,7 @@ from swarmpy.manager.api.acme_dns import check_dns_setting, verify_dns_setting
 from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
+from swarmpy.manager.policy.drill import end_drill
 from swarmpy.manager.policy.halt import accept_older_state
 from swarmpy.manager.policy.remedies import FINALIZE_UPGRADE
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
@@ -134,6 +135,10 @@ class ClusterSettingsApi:
         """End a halt by giving up the newer state that nodes have seen; see `halt.accept_older_state`."""
         now_s = self._clock.now()
         await self._store.update(lambda tx: accept_older_state(tx, now_s), request_id=request_id)
+        return self.get()
+
+    async def end_drill(self, request_id: str) -> Cluster:
+        await self._store.update(end_drill, request_id=request_id)
         return self.get()
 
     async def add_join_token(self, sha256: str, role: NodeRole, *, ttl_s: float, uses: int, request_id: str) -> None:

@@ -121,6 +121,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.GetClusterResponse(cluster=cluster, leader_addr=self._join_addr, roots=roots)
 
     async def UpdateCluster(self, request: pb.UpdateClusterRequest, context: Any) -> pb.UpdateClusterResponse:
+        if request.end_drill:
+            cluster = await self._cluster.end_drill(checked_request_id(request))
+            return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         if request.accept_older_state:
             cluster = await self._cluster.accept_older_state(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))

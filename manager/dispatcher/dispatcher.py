@@ -431,6 +431,10 @@ class Dispatcher:
             if before is not None and after is not None and before.spec != after.spec:
                 for session in self._sessions.values():
                     session.wake()
+            if before is not None and after is not None and before.is_drill != after.is_drill:
+                for session in self._sessions.values():
+                    for task in self.view.find(TASKS, "node_id", session.node_id):
+                        self._rate_limiter.mark_dirty(session, task.id)
 
     def _handle_heartbeat_period_change(self, change: RowChange[Cluster]) -> None:
         """End existing sessions if the heartbeat period changed, since workers learn it only on connecting.

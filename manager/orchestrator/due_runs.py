@@ -20,7 +20,9 @@ RETRY_INTERVAL_S: Final = 3600.0
 """Retry interval for a schedule that this manager cannot evaluate."""
 
 
-def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) -> Service | None:
+def start_due_run(
+    service: Service, now_s: float, tasks: Iterable[Task] = (), *, is_drill: bool = False
+) -> Service | None:
     """Return the job with a new run started, or with the reason for skipping it recorded; None if nothing is due.
 
     If the next run time is too far ahead, because a clock was wrong, it is corrected so that the job keeps running.
@@ -30,6 +32,7 @@ def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) ->
 
     Args:
         tasks: the job's tasks, used to detect an earlier run that is stuck and must be ended.
+        is_drill: the swarm is a restored copy, which skips every run, and does not make up for it later.
     """
     schedule = service.spec.mode.schedule
     try:
@@ -43,6 +46,9 @@ def start_due_run(service: Service, now_s: float, tasks: Iterable[Task] = ()) ->
         return msgspec.structs.replace(service, timetable=table)
     if schedule is None or times is None:
         return None
+    if is_drill:
+        table = _record_missed(service.timetable, times.passed, "this swarm was a drill at the time")
+        return msgspec.structs.replace(service, timetable=msgspec.structs.replace(table, next_at=times.next_at))
     service = _fail_stuck_runs(service, tasks, now_s)
     active = next((run for run in service.runs if run.is_active), None)
     table = msgspec.structs.replace(service.timetable, next_at=times.next_at)

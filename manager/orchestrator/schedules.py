@@ -8,6 +8,7 @@ from collections.abc import Iterable
 import structlog
 
 from swarmpy.manager.orchestrator.due_runs import start_due_run
+from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -72,10 +73,9 @@ class CronScheduler:
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> Service | None:
-            service = tx.get(SERVICES, service_id)
-            changed = (
-                start_due_run(service, now_s, tx.find(TASKS, "service_id", service_id)) if service is not None else None
-            )
+            if (service := tx.get(SERVICES, service_id)) is None:
+                return None
+            changed = start_due_run(service, now_s, tx.find(TASKS, "service_id", service_id), is_drill=is_drill(tx))
             return tx.update(SERVICES, changed) if changed is not None else None
 
         service = await self._store.update(change)

@@ -71,7 +71,7 @@ def force_new_cluster(
 
     Args:
         is_restore: the state is from a snapshot file.
-        is_drill: this is a test restore, and the original swarm is still running.
+        is_drill: this is a test restore, and the original swarm is still running. See `policy/drill.py`.
 
     Raises:
         SwarmError: FAILED_PRECONDITION, the state has no cluster, is from a newer release, or does not contain this
@@ -93,10 +93,14 @@ def force_new_cluster(
     targets = (inherited_target(target, cluster) for target in state.rows(BACKUP_TARGETS).all())
     if is_restore:  # the original swarm may still be running, and writing to the backup targets
         targets = (msgspec.structs.replace(target, is_read_only=True) for target in targets)
+    recovered = msgspec.structs.replace(
+        cluster,
+        next_raft_id=member_id + 1,
+        recovered_at=recovered_at,
+        is_drill=is_drill if is_restore else cluster.is_drill,
+    )
     changes = [
-        _put(
-            CLUSTERS, msgspec.structs.replace(cluster, next_raft_id=member_id + 1, recovered_at=recovered_at), revision
-        ),
+        _put(CLUSTERS, recovered, revision),
         *(_put(BACKUP_TARGETS, target, revision) for target in targets),
         *(
             _put(NODES, msgspec.structs.replace(node, spec_revision=revision), revision)

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple, TypeVar
 
 import msgspec
 
+from swarmpy.manager.policy import drill
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
@@ -52,6 +53,7 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
@@ -92,6 +94,16 @@ Item = TypeVar("Item")
 def is_waiting(task: Task) -> bool:
     """Return whether the task is waiting to be assigned a node."""
     return task.state is _PENDING and task.desired_state <= _RUNNING
+
+
+def _held_by_drill(
+    view: StoreView, requirements: NodeRequirements, tasks: Sequence[Task]
+) -> dict[PendingReason, list[str]]:
+    held: dict[PendingReason, list[str]] = {}
+    for task in tasks if drill.is_drill(view) else ():
+        if message := drill.waiting_message(view, task, requirements.version.task):
+            held.setdefault(PendingReason(message, (Reason.SWARM_IS_DRILL,)), []).append(task.id)
+    return held
 
 
 class _CachedNodeRanking(NamedTuple):
@@ -238,6 +250,9 @@ class Scheduler:
         self._capacity_freed |= any(transfer.holds_tasks or transfer.stopped for transfer in transfers)
         deploys = (change.before for change in commit.changes_to(STACK_DEPLOYS) if change.before)
         self._capacity_freed |= any(holds_tasks(deploy) for deploy in deploys)
+        if any(change.before and change.before.is_drill for change in commit.changes_to(CLUSTERS)):
+            self._requirements.clear()
+            self._capacity_freed = True
         # A paused update will free no capacity, so tasks that were waiting for that capacity must be placed again.
         services = (change.after for change in commit.changes_to(SERVICES) if change.after is not None)
         self._capacity_freed |= any(service.update_status.state in PAUSED for service in services)
@@ -338,7 +353,8 @@ class Scheduler:
         A replica that was stopped for a volume transfer is placed on the node that has the transferred data.
         """
         view, now_s = self._store.view(), self._clock.now()
-        held = tasks_behind_other_copy(view, self._node_set, requirements, tasks) or held_tasks(view, tasks)
+        held = _held_by_drill(view, requirements, tasks)
+        held = held or tasks_behind_other_copy(view, self._node_set, requirements, tasks) or held_tasks(view, tasks)
         others = self._take(requirements, tasks, PlacementResult({}, held)) if held else tasks
         may_follow = sharers is None or not sharers.missing_data
         unbound = (task for task in others if may_follow and not (affinities and affinities[task.id].binding))
@@ -486,7 +502,8 @@ class Scheduler:
     def _build_requirements(self, version: ServiceVersion) -> NodeRequirements:
         needs = required_capabilities_by_network(self._store.view())
         requirements = NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
-        return replace(requirements, failing_nodes=self._failing_nodes(version))
+        is_confined = drill.is_drill(self._store.view())
+        return replace(requirements, failing_nodes=self._failing_nodes(version), is_confined=is_confined)
 
     def _failing_nodes(self, version: ServiceVersion) -> frozenset[str]:
         """Return the nodes on which a service's current version has failed to start, until the version is good."""

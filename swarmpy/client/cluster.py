@@ -78,6 +78,11 @@ class ClusterCalls:
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), accept_older_state=True)
         return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 
+    async def end_drill(self, *, timeout_s: float | None = None) -> Cluster:
+        """Let a swarm that was restored as a drill run its schedules, and let its tasks reach the outside."""
+        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), end_drill=True)
+        return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
+
     async def check_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> MeshImpact:
         """Return what `convert_to_mesh` would interrupt, or raise the error with which it would refuse."""
         request = pb.GetMeshImpactRequest(force=force)

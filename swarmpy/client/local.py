@@ -171,7 +171,8 @@ class LocalNode:
         Args:
             chunks: returns the file's bytes in chunks of at most a few megabytes; called for each attempt.
             advertise_addr: host or host:port; defaults to the node's address and port 2377.
-            is_drill: leave out the alert receivers, because the original is still running.
+            is_drill: leave out the alert receivers, run no schedules and confine the tasks, because the original is
+                still running.
         """
         from swarmpy.client.results import Recovered
 

@@ -72,6 +72,7 @@ if TYPE_CHECKING:
 HOST_RESOLV_CONF: Final = Path("/etc/resolv.conf")
 REPAIR_DELAY_S: Final = 1.0
 IPV6_RETRY_S: Final = 5.0
+CONFINEMENT_CHECK_INTERVAL_S: Final = 0.5
 _log = structlog.get_logger()
 
 
@@ -130,6 +131,7 @@ class NodeNetworks:
         self._thread = NetworkThread(self._open, clock)
         self._repair_needed = asyncio.Event()
         self._ipv6_check_needed = asyncio.Event()
+        self._has_confined = asyncio.Event()
         self._dnat_record_path = config.state_dir / "run" / FORWARDED_PORTS_FILE
         address = str(config.data_address)
         self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)
@@ -281,6 +283,19 @@ class NodeNetworks:
                         self._ipv6_check_needed.set()
                         break
 
+    async def end_confinements(self, started_tasks: Callable[[], Iterable[Assignment]]) -> None:
+        """Give the running tasks of a drill their outbound access once the drill has ended. Runs until cancelled."""
+        while True:
+            self._has_confined.clear()
+            while confined := {task_id for task_id, wiring in self._records.rows.items() if wiring.is_confined}:
+                for task in [task for task in started_tasks() if task.id in confined and not task.is_confined]:
+                    try:
+                        await self.update_interfaces(task)
+                    except SwarmError as error:
+                        _log.warning("task_confinement_not_ended", task=task.id, error=error.message)
+                await self._clock.sleep(CONFINEMENT_CHECK_INTERVAL_S)
+            await self._has_confined.wait()
+
     def _plan_wiring(self, assignment: Assignment) -> TaskNetworkConfig:
         """Plan a task's links. IPv6 settings come from the endpoint updates, which are newer than the assignment."""
         return with_ipv6_choices(plan_wiring(assignment, self._parent_of), self.kernel_sync.view.networks)
@@ -320,6 +335,8 @@ class NodeNetworks:
         registration = self._dns_registration(wiring)
         assert registration is not None, "a task with an egress link must have a DNS server"
         await self._names.serve(registration)
+        if wiring.is_confined:
+            self._has_confined.set()
         return make_attachment(wiring, veth, task_resolv_conf(container, machine))
 
     def mark_shared(self, task_id: str) -> None:
@@ -348,7 +365,9 @@ class NodeNetworks:
         # every link that may exist.
         leaving = tuple(link for link in old.links if link not in wiring.links)
         enclosed = old.enclosed or wiring.enclosed
-        both = msgspec.structs.replace(wiring, links=(*wiring.links, *leaving), enclosed=enclosed)
+        both = msgspec.structs.replace(
+            wiring, links=(*wiring.links, *leaving), enclosed=enclosed, is_confined=old.is_confined
+        )
         self._records.save(both)
         snapshot = self.kernel_sync.snapshot_for(wiring)
         self._rewiring.add(assignment.id)

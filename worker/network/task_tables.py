@@ -69,7 +69,7 @@ class TaskVipTableManager:
         if wiring.task_id in self._tasks:
             return
         redirects_dns = wiring.name_port not in (0, DNS_PORT)
-        if not wiring.links and not redirects_dns:
+        if not wiring.links and not redirects_dns and not wiring.enclosed:
             return
         sock = open_in(self._namespace(wiring.task_id), NetfilterSocket.open)
         try:

@@ -49,7 +49,9 @@ class TaskNetworkConfig(Model, frozen=True):
 
     Attributes:
         way_out: the name of the egress interface to the host; empty if there is none.
-        enclosed: all its networks are internal, so the egress interface allows only inbound connections.
+        enclosed: all its networks are internal, or it is confined, so the egress interface allows only inbound
+            connections.
+        is_confined: the swarm is a drill.
         servers: the user's upstream DNS servers.
         name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none.
         local_endpoints: its DNS names on node-local networks (see `TaskNamespace`).
@@ -79,6 +81,7 @@ class TaskNetworkConfig(Model, frozen=True):
     service_id: str = ""
     ipv6_choices: dict[str, bool] = msgspec.field(default_factory=dict)
     node_lacks_ipv4: bool = False
+    is_confined: bool = False
 
     @property
     def networks(self) -> tuple[str, ...]:
@@ -153,7 +156,8 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         task_id=assignment.id,
         links=tuple(links),
         way_out=f"eth{len(links)}",
-        enclosed=enclosed,
+        enclosed=enclosed or assignment.is_confined,
+        is_confined=assignment.is_confined,
         servers=assignment.version.task.container.dns,
         name_port=ALTERNATE_DNS_PORT if serves_names else DNS_PORT,
         local_endpoints=tuple(
@@ -203,7 +207,7 @@ def plan_rewiring(old: TaskNetworkConfig, wanted: TaskNetworkConfig) -> TaskNetw
         name = inner.get(link.row.id) or next(name for n in count() if (name := f"eth{n}") not in taken)
         taken.add(name)
         links.append(msgspec.structs.replace(link, inner=name))
-    enclosed = wanted.enclosed or (old.enclosed and not links)
+    enclosed = wanted.enclosed or (old.enclosed and not old.is_confined and not links)
     return msgspec.structs.replace(
         wanted,
         links=tuple(links),

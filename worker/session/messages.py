@@ -90,6 +90,7 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         reports_image_volumes=task.reports_image_volumes,
         first_start_s=task.first_start_s,
         accepts_data=task.accepts_data,
+        is_confined=task.is_confined,
         check_context=from_proto(task.check_context, CheckContext) if task.HasField("check_context") else None,
         restart=from_proto(task.restart, LocalRestartPolicy) if task.HasField("restart") else None,
         health=from_proto(task.health, HealthPolicy) if task.HasField("health") else None,

@@ -151,8 +151,8 @@ class VolumeCatalog:
     async def _ensure(self, wanted: Volume) -> Volume:
         if deletion_time(wanted.name) is not None:
             raise precondition(
-                f"{wanted.name} is the name of a removed volume, which nothing may use: choose another name, or have an "
-                f"admin run `swarmpy volume recover {wanted.name}`"
+                f"{wanted.name} is the name of a removed volume, which nothing may use: choose another name, or have "
+                f"an admin run `swarmpy volume recover {wanted.name}`"
             )
         if wanted.driver not in ("", LOCAL):
             return await self._ensure_in_plugin(self.drivers.get(wanted.driver), wanted)

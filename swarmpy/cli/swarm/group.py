@@ -153,6 +153,13 @@ def init(session: Session, /, archives: Sequence[Path], **values: Any) -> None:
     _confirm_firewalls(session, flags)
 
 
+async def _end_drill(client: Client) -> str:
+    if not (await client.cluster.get()).cluster.is_drill:
+        return "This swarm is not a drill."
+    await client.cluster.end_drill()
+    return "The drill has ended: schedules run, and tasks reach the outside. Its backup targets stay read-only."
+
+
 def _confirm_firewalls(session: Session, flags: FlagValues, connect: Callable[[], Client] | None = None) -> None:
     if flags.enabled("firewall"):
         session.run(lambda client: confirm_firewalls(session, client), connect=connect)
@@ -286,18 +293,26 @@ for _command in (adopt, ca, reconnect, restore, snapshot, status, unlock, unlock
 @swarm.command()
 @add_flags(UPDATE_FLAGS)
 @click.option("--accept-older-state", is_flag=True, help="Continue with the state of restored managers.")
+@click.option("--end-drill", is_flag=True, help="Let a copy from `swarm restore --read-only` run jobs and connect out.")
 @click.option("-d", "--detach", is_flag=True, help="With --mesh: exit immediately instead of following the progress.")
 @click.option("--force", is_flag=True, help="With --mesh: proceed even if members or packages are missing.")
 @yes_option
 @unsupported_flags("external-ca=")
 @click.pass_obj
-def update(session: Session, /, accept_older_state: bool, detach: bool, force: bool, yes: bool, **values: Any) -> int:
+def update(
+    session: Session, /, accept_older_state: bool, end_drill: bool, detach: bool, force: bool, yes: bool, **values: Any
+) -> int:
     """Update the swarm's settings.
 
     --mesh converts the swarm node by node. It lists the tasks that will be replaced, and asks first. The managers run
     the conversion, so it continues if this command is interrupted.
     """
     flags, mesh_names = FlagValues(values, UPDATE_FLAGS), tuple(flag.name for flag in MESH_FLAGS)
+    if end_drill:
+        if flags.any_except() or accept_older_state or detach or force:
+            raise usage_error("--end-drill cannot be combined with other settings: change those afterwards")
+        session.echo(session.run(_end_drill))
+        return 0
     if accept_older_state:
         if flags.any_except() or detach or force:
             raise usage_error("--accept-older-state cannot be combined with other settings: change those afterwards")

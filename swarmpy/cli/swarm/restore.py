@@ -29,7 +29,7 @@ _VOLUME_FLAGS: Final = (
 )
 FLAGS: Final = (
     *_VOLUME_FLAGS,
-    Flag("read-only", "", "Restore a copy for a drill: no new backups, no alert receivers, no change of context"),
+    Flag("read-only", "", "Restore a copy for a drill: no outbound access, schedules, backups, alerts or new context"),
     RECOVERY_KEY_FLAG,
     *CREDENTIAL_FLAGS,
     *DESTINATION_FLAGS,
@@ -108,6 +108,11 @@ async def _print_next_steps(
             session.echo(f"    {prefix} node update {options} NEW_NODE    # was {node.name}")
     if not destination.is_drill and any(service.service.spec.routes for service in await client.services.list()):
         session.echo("\nIf the servers have new addresses, change the DNS records of the hosts in `swarmpy route ls`.")
+    if destination.is_drill:
+        session.echo(
+            "\nThis copy is a drill: it runs no schedules, its tasks reach nothing outside it, and those that cannot "
+            f"be confined do not start. `{prefix} swarm update --end-drill` ends that."
+        )
     options = f" --at {shlex.quote(at)}" if at else ""
     session.echo(f"\nThen run `{prefix} volume restore --lost{options}`. Replicas with data wait for it.")
 
