@@ -75,7 +75,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
             # Record that newer data exists, so that this copy stays outdated even if the newer copy is lost too.
             later = replace(known, used_at=found.used_at + 1)  # later than a running task can make it
             return replace(claim, copy=later, is_missing=True, other_copy=other)
-    copy = replace(found, is_empty=False) if found else None  # emptiness changes too often to store
+    copy = replace(found, is_empty=False, written=()) if found else None  # these change too often to store
     return replace(claim, is_void=found is None, copy=copy, is_missing=False, other_copy=None)
 
 

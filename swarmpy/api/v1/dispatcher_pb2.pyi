@@ -896,6 +896,7 @@ class VolumeCopy(_message.Message):
     IS_EMPTY_FIELD_NUMBER: _builtins.int
     TRANSFER_ID_FIELD_NUMBER: _builtins.int
     FILE_SYSTEM_ID_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
     created_at: _builtins.float
     used_at: _builtins.float
     used_by: _builtins.str
@@ -903,6 +904,8 @@ class VolumeCopy(_message.Message):
     is_empty: _builtins.bool
     transfer_id: _builtins.str
     file_system_id: _builtins.int
+    @_builtins.property
+    def written(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -913,10 +916,11 @@ class VolumeCopy(_message.Message):
         is_empty: _builtins.bool = ...,
         transfer_id: _builtins.str = ...,
         file_system_id: _builtins.int = ...,
+        written: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "file_system_id", b"file_system_id", "inode", b"inode", "is_empty", b"is_empty", "transfer_id", b"transfer_id", "used_at", b"used_at", "used_by", b"used_by"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "file_system_id", b"file_system_id", "inode", b"inode", "is_empty", b"is_empty", "transfer_id", b"transfer_id", "used_at", b"used_at", "used_by", b"used_by", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

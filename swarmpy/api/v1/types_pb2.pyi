@@ -2752,6 +2752,7 @@ class Service(_message.Message):
     IS_OUT_OF_TRAFFIC_FIELD_NUMBER: _builtins.int
     HAD_GOOD_VERDICT_FIELD_NUMBER: _builtins.int
     HAS_ACKNOWLEDGED_PROTECTIONS_FIELD_NUMBER: _builtins.int
+    SENT_DIRECTORIES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2816,6 +2817,8 @@ class Service(_message.Message):
     def verdict(self) -> Global___VersionVerdict: ...
     @_builtins.property
     def baseline(self) -> Global___Baseline: ...
+    @_builtins.property
+    def sent_directories(self) -> _containers.RepeatedCompositeFieldContainer[Global___SentDirectory]: ...
     def __init__(
         self,
         *,
@@ -2853,10 +2856,11 @@ class Service(_message.Message):
         is_out_of_traffic: _builtins.bool = ...,
         had_good_verdict: _builtins.bool = ...,
         has_acknowledged_protections: _builtins.bool = ...,
+        sent_directories: _abc.Iterable[Global___SentDirectory] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -3435,6 +3439,72 @@ class RegistryAuth(_message.Message):
 Global___RegistryAuth: _TypeAlias = RegistryAuth  # noqa: Y015
 
 @_typing.final
+class SentDirectory(_message.Message):
+    """A file or directory of the project that a service mounts."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    @_typing.final
+    class WrittenEntry(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        KEY_FIELD_NUMBER: _builtins.int
+        VALUE_FIELD_NUMBER: _builtins.int
+        key: _builtins.str
+        value: _builtins.str
+        def __init__(
+            self,
+            *,
+            key: _builtins.str = ...,
+            value: _builtins.str = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["key", b"key", "value", b"value"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+    TARGET_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    ROOT_FIELD_NUMBER: _builtins.int
+    READ_ONLY_FIELD_NUMBER: _builtins.int
+    MODIFIED_AT_FIELD_NUMBER: _builtins.int
+    IS_HELD_FIELD_NUMBER: _builtins.int
+    WRITTEN_FIELD_NUMBER: _builtins.int
+    IS_ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    target: _builtins.str
+    path: _builtins.str
+    root: _builtins.str
+    """the path whose volume keeps what tasks write; empty if none does"""
+    read_only: _builtins.bool
+    modified_at: _builtins.int
+    is_held: _builtins.bool
+    is_acknowledged: _builtins.bool
+    @_builtins.property
+    def written(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
+        """a data file, by node id"""
+
+    def __init__(
+        self,
+        *,
+        target: _builtins.str = ...,
+        path: _builtins.str = ...,
+        root: _builtins.str = ...,
+        read_only: _builtins.bool = ...,
+        modified_at: _builtins.int = ...,
+        is_held: _builtins.bool = ...,
+        written: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
+        is_acknowledged: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_acknowledged", b"is_acknowledged", "is_held", b"is_held", "modified_at", b"modified_at", "path", b"path", "read_only", b"read_only", "root", b"root", "target", b"target", "written", b"written"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___SentDirectory: _TypeAlias = SentDirectory  # noqa: Y015
+
+@_typing.final
 class ServiceVersion(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -3469,6 +3539,7 @@ class ServiceVersion(_message.Message):
     CREATED_AT_FIELD_NUMBER: _builtins.int
     PULL_AUTH_FIELD_NUMBER: _builtins.int
     HAS_DEPLOYER_FIELD_NUMBER: _builtins.int
+    SENT_DIRECTORIES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     number: _builtins.int
@@ -3487,6 +3558,8 @@ class ServiceVersion(_message.Message):
     def pull_auth(self) -> Global___RegistryAuth:
         """sent to workers only"""
 
+    @_builtins.property
+    def sent_directories(self) -> _containers.RepeatedCompositeFieldContainer[Global___SentDirectory]: ...
     def __init__(
         self,
         *,
@@ -3501,10 +3574,11 @@ class ServiceVersion(_message.Message):
         created_at: _builtins.float = ...,
         pull_auth: Global___RegistryAuth | None = ...,
         has_deployer: _builtins.bool = ...,
+        sent_directories: _abc.Iterable[Global___SentDirectory] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "has_deployer", b"has_deployer", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "has_deployer", b"has_deployer", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "sent_directories", b"sent_directories", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -47,6 +47,8 @@ class Condition(enum.StrEnum):
     DATA_LEFT_BEHIND = "data_left_behind"
     DATA_MISSING = "data_missing"
     UNSAVED_FILES = "unsaved_files"
+    FILES_DIFFER = "files_differ"
+    FAILOVER_LOST = "failover_lost"
     DATA_HALF_INITIALIZED = "data_half_initialized"
     SERVICE_EXITED = "service_exited"
     JOB_FAILED = "job_failed"

@@ -10,7 +10,7 @@ from swarmpy.model.spec.secret_variables import secret_variables
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import MountType, VolumeAffinity
-from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.image_volumes import is_replica_volume, is_sent_volume
 from swarmpy.model.storage.mounts import is_per_slot, is_per_task, local_mounts, normalize_path, writable_mounts
 
 
@@ -25,7 +25,9 @@ def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
     return [
         mount
         for mount in writable_mounts(spec.task)
-        if (is_alone or is_per_slot(mount) or is_image_volume(mount)) and not is_per_task(mount)
+        if (is_alone or is_per_slot(mount) or is_replica_volume(mount))
+        and not is_per_task(mount)
+        and not is_sent_volume(mount)
     ]
 
 

@@ -19,7 +19,7 @@ from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.spec.service_spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, VolumeAffinity
-from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.image_volumes import is_replica_volume
 from swarmpy.model.storage.mounts import is_on_one_node, normalize_source
 from swarmpy.model.workload.task import Task
 
@@ -60,7 +60,7 @@ def shareable_mounts(task: TaskSpec, directories: Collection[str] = ()) -> dict[
         for mount in task.container.mounts
         if (normalize_source(mount.source) in directories if mount.type is MountType.BIND else is_on_one_node(mount))
         and "{{" not in mount.source
-        and not is_image_volume(mount)
+        and not is_replica_volume(mount)
     )
     by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # a volume's writable mount wins
     return {normalize_source(mount.source): mount for mount in by_writability}

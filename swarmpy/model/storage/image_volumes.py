@@ -34,6 +34,8 @@ MAX_IMAGE_VOLUMES: Final = 64
 _OPTION: Final = "image-volume"
 """The mount option that marks a volume which swarmpy has added for an image's `VOLUME`. Users may not set it."""
 _MERGE: Final = "merge"
+SENT_VOLUME_OPTION: Final = {_OPTION: "sent"}
+"""The options that mark the volume of a sent directory. It is added likewise, but all replicas share it."""
 _SLOT_SUFFIX: Final = '{{if ne .Task.Slot "1"}}-{{.Task.Slot}}{{end}}'
 _MAX_WORD_LENGTH: Final = 32
 _HASH_LENGTH: Final = 8
@@ -133,6 +135,15 @@ def is_image_volume(mount: Mount) -> bool:
     return _OPTION in mount.options
 
 
+def is_sent_volume(mount: Mount) -> bool:
+    return mount.options.get(_OPTION) == SENT_VOLUME_OPTION[_OPTION]
+
+
+def is_replica_volume(mount: Mount) -> bool:
+    """Return whether a mount is an image volume of which each replica has its own."""
+    return is_image_volume(mount) and not is_sent_volume(mount)
+
+
 def merges_new_files(mount: Mount) -> bool:
     """Return whether the volume for a `VOLUME` path gets a new image's files even if a task has written to it.
 
@@ -147,7 +158,7 @@ def replica_source(mount: Mount, slot: int) -> str:
 
     Each replica has its own volumes for the image's `VOLUME` paths. From slot 2 on, the slot is added to the name.
     """
-    return f"{mount.source}-{slot}" if slot > 1 and is_image_volume(mount) else mount.source
+    return f"{mount.source}-{slot}" if slot > 1 and is_replica_volume(mount) else mount.source
 
 
 def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
@@ -157,7 +168,9 @@ def for_worker(task: TaskSpec, *, has_slots: bool) -> TaskSpec:
     """
     suffix = _SLOT_SUFFIX if has_slots else ""
     mounts = {
-        normalize_path(mount.target): replace(mount, source=mount.source + suffix) if is_image_volume(mount) else mount
+        normalize_path(mount.target): replace(mount, source=mount.source + suffix)
+        if is_replica_volume(mount)
+        else mount
         for mount in task.container.mounts
     }
     return _with_mounts(task, tuple(mounts.values()))
@@ -170,7 +183,9 @@ def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
         options = {key: value for key, value in mount.options.items() if key != _OPTION}
         return replace(mount, source=replica_source(mount, slot), options=options)
 
-    mounts = {normalize_path(mount.target): named(mount) for mount in task.container.mounts}
+    mounts = {
+        normalize_path(mount.target): named(mount) for mount in task.container.mounts if not is_sent_volume(mount)
+    }
     return _with_mounts(task, tuple(mounts.values()))
 
 

@@ -12,6 +12,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, Mount, Se
 from swarmpy.model.states import UpdateState
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import is_kept_by_default, local_mounts, requires_its_node
+from swarmpy.model.storage.sent_directories import SentDirectory
 from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.job import Run, ScheduleStatus
@@ -149,6 +150,7 @@ class Service(Model, frozen=True):
         `has_acknowledged_protections` (feature level 13; see `swarmpy.model.deploys.protection_changes`): the API.
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
+        `sent_directories`: `manager/volumes/sent_directories.py`. The API sets their `is_acknowledged`.
         `release`, `member_wait`, `verdict`: the orchestrator.
         `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
         `baseline`: whoever writes `spec_version`. A rollback clears it.
@@ -191,6 +193,7 @@ class Service(Model, frozen=True):
     is_out_of_traffic: bool = False
     had_good_verdict: bool = False
     has_acknowledged_protections: bool = False
+    sent_directories: tuple[SentDirectory, ...] = ()
 
     @property
     def effective_spec(self) -> ServiceSpec:
@@ -356,7 +359,7 @@ class ServiceVersion(Model, frozen=True):
     `pull_auth` holds the image pull credentials; they may be renewed and are never returned to users. `labels` track
     the service's labels while this is its current version. `has_deployer` is not stored: the dispatcher sets it for
     workers if a user other than an admin may deploy the service's stack. `task` also has the mounts of the service's
-    image volumes, which are added when a node reports them.
+    image volumes, which are added when a node reports them, and likewise those of its `sent_directories`.
     """
 
     id: str
@@ -370,6 +373,7 @@ class ServiceVersion(Model, frozen=True):
     created_at: float = 0.0
     pull_auth: RegistryAuth | None = None
     has_deployer: bool = False
+    sent_directories: tuple[SentDirectory, ...] = ()
 
 
 def version_id(service_id: str, number: int) -> str:

@@ -17,7 +17,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
 from swarmpy.model.storage.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
-from swarmpy.model.storage.image_volumes import is_image_volume, uncovering_paths, unnamed_data_paths, volume_name
+from swarmpy.model.storage.image_volumes import is_replica_volume, uncovering_paths, unnamed_data_paths, volume_name
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
 from swarmpy.model.storage.volume_transfer import replaced_name
 from swarmpy.model.workload.hook import is_hook_job
@@ -206,7 +206,7 @@ class ImageVolumes:
         started before that keeps the path's data in an anonymous volume.
         """
         mounts = () if is_hook_job(task.version.name) else task.version.task.container.mounts
-        for mount in filter(is_image_volume, mounts):
+        for mount in filter(is_replica_volume, mounts):
             yield mount, anonymous_name(task.id, normalize_path(mount.target)), expand(mount.source, task, self._node())
 
     async def _exists(self, name: str) -> bool:
