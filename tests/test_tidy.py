@@ -273,6 +273,8 @@ PURE: Final = (
     "manager/policy/port_moves.py",
     "manager/policy/rebalance.py",
     "manager/policy/route_tasks.py",
+    "manager/policy/route_handovers.py",
+    "manager/api/route_moves.py",
     "manager/policy/rollout_traffic.py",
     "manager/policy/restored_policy.py",
     "manager/policy/update_policy.py",

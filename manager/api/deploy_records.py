@@ -78,12 +78,15 @@ def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) ->
         tx.update(DEPLOY_RECORDS, amended)
 
 
-def mark_undone(tx: Transaction, service: Service) -> None:
-    """Mark a service's deploy as undone, so that `stack rollback` skips the service.
+def note_released_routes(tx: Transaction, before: Service, after: Service) -> None:
+    """Keep `stack rollback` from taking the loss of a service's routes for a user's change after the deploy."""
+    if (record := tx.get(DEPLOY_RECORDS, before.id)) is not None and record.digest == spec_digest(before.spec):
+        tx.update(DEPLOY_RECORDS, replace(record, digest=spec_digest(after.spec)))
 
-    This follows a rollback that also restored the service's data.
-    """
-    if (record := tx.get(DEPLOY_RECORDS, service.id)) is not None:
+
+def mark_undone(tx: Transaction, service_id: str) -> None:
+    """Mark a service's deploy as undone, so that `stack rollback` skips the service."""
+    if (record := tx.get(DEPLOY_RECORDS, service_id)) is not None:
         tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
 
 

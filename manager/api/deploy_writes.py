@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from functools import partial
 from typing import Final
 
@@ -16,6 +17,7 @@ from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.api.deploy_records import mark_undone
 from swarmpy.manager.api.networks import remove_network
 from swarmpy.manager.api.restorable import check_restorable
+from swarmpy.manager.api.route_moves import offer_routes
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
@@ -33,6 +35,7 @@ from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLO
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
 from swarmpy.model.deploys.stack_deploy import StackDeploy
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import RegistryAuth, Service
 from swarmpy.model.workload.verdict import Baseline
 from swarmpy.rpc.policy import PACKAGE
@@ -84,6 +87,8 @@ class DeployWriter:
             old = find_service(tx, deploy.stack, event.name)
             auth = inherited_credentials(tx, old.id, old.spec) if old is not None and write.spec is None else None
             baseline = None if old is None or write.spec else record_baseline(tx, old, old.spec, self._clock.now())
+            if old is not None:
+                offer_routes(tx, old, write.spec, _coming_specs(tx, deploy))
             new, warnings = self._change_service(tx, deploy, write, old)
             event = replace(event, service_id=new.id if new is not None else event.service_id)
             if event.kind is DeployEventKind.UPDATED and old and new and old.spec == new.spec:
@@ -93,7 +98,8 @@ class DeployWriter:
                 _keep_for_undo(tx, deploy, old, new, auth, baseline)
         for holder in write.route_holders:
             note = f"a route conflicts with {event.name}"
-            events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
+            if event.kind is not DeployEventKind.ROLLED_BACK:  # the undo must still know what it did to the holder
+                events.append(DeployEvent(DeployEventKind.RELEASED, holder.name, holder.id, note, event.name))
             _keep_for_undo(tx, deploy, holder, tx.get(SERVICES, holder.id))
         capacity = MAX_WARNINGS - sum(event.kind is DeployEventKind.WARNING for event in deploy.run.events)
         noted = (
@@ -120,7 +126,7 @@ class DeployWriter:
         if kind is DeployEventKind.ROLLED_BACK and old is not None:
             check_restorable(tx, spec, f"service {old.name}")
             if deploy.restore is not None:
-                mark_undone(tx, old)
+                mark_undone(tx, old.id)
             return restore_spec(tx, old, spec, now_s), []
         if kind is DeployEventKind.RECREATED:
             options = options._replace(auth=staged.before_auth)
@@ -132,6 +138,14 @@ class DeployWriter:
             new, warnings = update_service(tx, old, spec, options, now_s)
         is_quiet = kind in (DeployEventKind.KEPT, DeployEventKind.PROTECTED)
         return new, [] if is_quiet else [*warnings, *service_warnings(self._store.view(), new.spec)]
+
+
+def _coming_specs(tx: Transaction, deploy: StackDeploy) -> Iterator[ServiceSpec]:
+    """Yield the specs that a deploy is giving to its services, or is restoring."""
+    is_undoing = deploy.run is not None and deploy.run.phase is DeployPhase.UNDOING
+    for row in tx.find(STAGED_SERVICES, "deploy_id", deploy.id):
+        if spec := row.before if is_undoing else row.desired and row.desired.spec:
+            yield spec
 
 
 def _keep_for_undo(

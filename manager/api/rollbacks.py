@@ -14,7 +14,7 @@ from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
-from swarmpy.manager.api.deploy_records import latest_deploy
+from swarmpy.manager.api.deploy_records import latest_deploy, mark_undone
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
@@ -32,7 +32,7 @@ from swarmpy.manager.policy.restore_points import latest_point
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
 from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
+from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import spec_warnings
@@ -148,7 +148,7 @@ def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s
     steps: list[StackRollbackStep] = []
     while records and len(steps) < MAX_SERVICES_PER_TRANSACTION and not tx.is_full:
         record, step = _undo_next(tx, records, now_s)
-        tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
+        mark_undone(tx, record.id)
         records.remove(record)
         steps.append(step)
     return records[0].revision if records else 0, msgspec.to_builtins(steps)

@@ -16,13 +16,14 @@ from swarmpy.manager.api.credentials import (
     inherited_credentials,
     update_credentials,
 )
-from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, record_deploy
+from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_released_routes, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
     update_warnings,
 )
+from swarmpy.manager.api.route_moves import offer_routes, specs_before_latest_deploy, with_routes_taken_back
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
@@ -37,12 +38,14 @@ from swarmpy.manager.policy.history import (
     earlier_versions,
     inherited_source,
 )
+from swarmpy.manager.policy.route_handovers import ports_to_keep
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.old_formats import dropped_legacy_paths
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
@@ -103,9 +106,8 @@ def create_service(
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
     service = keep_engine_data(tx, with_cluster_defaults(tx, service))
-    tx.create(
-        SERVICE_VERSIONS, _new_version(service_id, 1, with_image_volumes(wanted, service.image_volumes), auth, now_s)
-    )
+    mounted = with_image_volumes(wanted, service.image_volumes)
+    tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, mounted, target_ports(wanted), auth, now_s))
     origin = VersionOrigin(user=current_caller().user, source=options.source)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
     record_deploy(tx, deploy_id, None, service, now_s)
@@ -164,14 +166,15 @@ def restore_spec(
     auth: RegistryAuth | None = None,
     restored_from: int = 0,
 ) -> Service:
-    """Roll a service back to a spec that it had before. Nothing is written if this raises.
+    """Roll a service back to a spec that it had before.
 
-    A rollback neither weakens the protection of the service's data, nor opens a route that is now restricted.
+    A rollback neither weakens the protection of the service's data, nor opens a route that is now restricted. It
+    takes its routes back from other services of the stack.
 
     Args:
         restored_from: the version that had the spec; 0 to find it.
     """
-    spec = keep_restrictions(service.spec, spec)
+    spec = keep_restrictions(with_routes_taken_back(tx, service, spec), spec)
     check_spec(tx, spec, service)
     check_credentials(spec, auth)
     check_feature_levels(tx, spec)
@@ -179,6 +182,9 @@ def restore_spec(
     if not restored_from and (found := find_matching_version(spec, versions)):
         restored_from = found.number
     resolved = confine_rollback(tx, pin_payloads(tx, resolve_networks(tx, spec)), service)
+    check_ports(tx, resolved, service.id)  # before any write, since `stack rollback` then tries another service first
+    _release_routes(tx, resolved, "", now_s)
+    offer_routes(tx, service, resolved, specs_before_latest_deploy(tx, service.stack))
     replaced = replace_spec(tx, service, resolved, auth, now_s, restored_from)
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
@@ -199,12 +205,13 @@ def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: f
     """Remove from the stack's other services every route that conflicts with a route in `spec`."""
     stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
     claims.add(f"service {spec.name}", spec.routes)
-    for holder in [
-        service for service in tx.all(SERVICES) if stack and service.stack == stack and service.name != spec.name
-    ]:
+    others = tx.find(SERVICES, "stack", stack) if stack and spec.routes else ()
+    for holder in [service for service in others if service.stack == stack and service.name != spec.name]:
         if (released := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
             check_spec(tx, released, holder)
+            offer_routes(tx, holder, released, [spec])
             replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
+            note_released_routes(tx, holder, replaced)
             record_deploy(tx, deploy_id, holder, replaced, now_s)
 
 
@@ -259,7 +266,10 @@ def replace_spec(
     )
     if auth is not None:
         update_credentials(tx, service.id, auth)
-    if is_retry or task_template(spec) != task_template(service.spec):
+    if task_template(spec) != task_template(service.spec):
+        changed = msgspec.structs.replace(changed, kept_ports=ports_to_keep(tx, service, spec))
+    ports = target_ports(spec, changed.kept_ports)
+    if is_retry or task_template(service.spec) not in (task_template(spec), (spec.task, ports)):
         source = source or inherited_source(tx, service, spec, restored_from)
         origin = VersionOrigin(user=current_caller().user, restored_from=restored_from, source=source)
         changed = msgspec.structs.replace(changed, origin=origin, baseline=record_baseline(tx, service, spec, now_s))
@@ -271,7 +281,7 @@ def replace_spec(
         if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes)
-        tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, pull_auth, now_s))
+        tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, ports, pull_auth, now_s))
         # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
     elif spec.labels != service.spec.labels:
@@ -300,7 +310,12 @@ def task_template(spec: ServiceSpec) -> tuple[object, ...]:
 
 
 def _new_version(
-    service_id: str, number: int, spec: ServiceSpec, pull_auth: RegistryAuth | None, now_s: float
+    service_id: str,
+    number: int,
+    spec: ServiceSpec,
+    ports: tuple[ServicePort, ...],
+    pull_auth: RegistryAuth | None,
+    now_s: float,
 ) -> ServiceVersion:
     return ServiceVersion(
         id=version_id(service_id, number),
@@ -309,7 +324,7 @@ def _new_version(
         name=spec.name,
         labels=spec.labels,
         task=spec.task,
-        ports=target_ports(spec),
+        ports=ports,
         created_at=now_s,
         pull_auth=pull_auth,
     )

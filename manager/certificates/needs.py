@@ -5,7 +5,8 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Final, NamedTuple
 
-from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret
+from swarmpy.manager.policy.route_handovers import served_routes
+from swarmpy.manager.policy.routes import edge_settings, find_secret
 from swarmpy.manager.store.tables import CERTIFICATES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.certificate import Certificate
@@ -51,7 +52,7 @@ class HostCertificates:
     @cached_property
     def _routes(self) -> dict[str, RouteSpec]:
         """One route for each host that uses TLS. Any route will do, since a host's routes share their TLS setting."""
-        routes = (*self.listed_wildcards, *(route for _, route in all_routes(self._view)))
+        routes = (*self.listed_wildcards, *(route.spec for route in served_routes(self._view)))
         return {host: route for route in routes if route.tls is not TlsMode.OFF for host in route.hosts}
 
     def needed(self) -> dict[str, NeededCertificate]:

@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.schedule import is_from_the_future
-from swarmpy.manager.policy.routes import all_routes
+from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.certificate import Certificate
 from swarmpy.model.networking.route import RouteSpec, TlsMode
@@ -27,12 +27,12 @@ def route_statuses(view: StoreView, now: float) -> tuple[RouteStatus, ...]:
     certificates = HostCertificates(view)
     return tuple(
         RouteStatus(
-            service.id,
-            service.name,
+            service_id,
+            name,
             route.with_hidden_values(HIDDEN),
             certificates=certificate_statuses(certificates, route, now),
         )
-        for service, route in sorted(all_routes(view), key=lambda pair: (pair[1].host, pair[1].path))
+        for service_id, name, route in sorted(served_routes(view), key=lambda route: (route.spec.host, route.spec.path))
     )
 
 

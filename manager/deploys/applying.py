@@ -44,7 +44,7 @@ from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
 from swarmpy.model.workload.rollout_status import RolloutAction
-from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.run_once import runs_once
 from swarmpy.model.workload.service import Service
 
@@ -173,14 +173,12 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
         # The spec is unchanged. This write only stores new registry credentials or, with `--allow-regressions`, a
         # baseline that requires nothing of the running version.
         return Write(event, step.service.spec, baseline=baseline)
+    if step.service is not None and (successor := state.starting_successor(step.service.id)):
+        awaited = (successor.name,) if _awaits_user(successor) else ()
+        return state.waiting(f"waits for {successor.name}, which takes a route from {step.name}", awaited)
     if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
         return first
-    claims = RouteClaims()
-    claims.add(step.name, step.spec.routes)
-    holders = (
-        later for later in _later_services(state) if without_conflicting_routes(later.spec, claims) is not later.spec
-    )
-    route_holders = tuple(holders) if step.spec.routes else ()
+    route_holders = conflicting_services(step.spec, _later_services(state))
     return Write(event, step.spec, route_holders, regressions.baseline_for(state, step))
 
 

@@ -20,8 +20,9 @@ from swarmpy.manager.deploys.regressions import out_of_traffic
 from swarmpy.manager.deploys.results import deploy_urls, with_result
 from swarmpy.manager.deploys.steps import DeployState, Probe, Step, Write
 from swarmpy.manager.orchestrator.proof import REPORT_WAIT_S
+from swarmpy.manager.policy.route_handovers import end_finished_handover
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
+from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
@@ -63,7 +64,7 @@ class DeployController:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as probes:
-            await keep_watching("deploys", self._store, partial(self._follow, probes), STACK_DEPLOYS)
+            await keep_watching("deploys", self._store, partial(self._follow, probes), STACK_DEPLOYS, ROUTE_HANDOVERS)
 
     async def _follow(self, probes: asyncio.TaskGroup, watch: Watch) -> None:
         while True:
@@ -73,6 +74,8 @@ class DeployController:
                 async with self._failing_only(deploy_id):
                     await self._advance(deploy_id, probes)
             await self._store.update_each(_obsolete_staged_ids(self._store.view()), _delete_staged)
+            handovers = [row.id for row in self._store.view().all(ROUTE_HANDOVERS)]
+            await self._store.update_each(handovers, end_finished_handover)
             view = self._store.view()
             unsettled = [row for row in view.all(STACK_DEPLOYS) if not row.ended_at or _has_no_stack(view, row)]
             for deploy_id in [deploy.id for deploy in unsettled if not deploy.is_active]:
@@ -80,7 +83,8 @@ class DeployController:
                     await self._store.update(partial(self._settle, deploy_id))
             is_busy = any(deploy.is_active and deploy.run and not deploy.run.awaited for deploy in unsettled)
             interval_s = ACTIVE_INTERVAL_S if is_busy else INTERVAL_S
-            await next_or_deadline(watch, self._clock, self._clock.monotonic() + interval_s if unsettled else None)
+            deadline_s = self._clock.monotonic() + interval_s if unsettled or handovers else None
+            await next_or_deadline(watch, self._clock, deadline_s)
 
     @asynccontextmanager
     async def _failing_only(self, deploy_id: str) -> AsyncIterator[None]:

@@ -12,7 +12,8 @@ from msgspec.structs import replace
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_service
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, ServiceResult, find_service, finished, judge_service
 from swarmpy.manager.policy.restored_policy import newest_payload
-from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES, TASKS
+from swarmpy.manager.policy.route_handovers import outgoing_routes
+from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.deploy_report import lasting_changes
@@ -80,9 +81,28 @@ class DeployState:
 
     @cached_property
     def pending(self) -> list[str]:
-        """The names of the services that the deploy has not applied yet, in order."""
+        """The names of the services that the deploy has not applied yet, in order.
+
+        A service that waits for its route's new owner comes last, with its dependents: that owner may need any other.
+        """
         latest = self.latest
-        return [name for name in self._entries if name not in latest or latest[name].kind is DeployEventKind.RELEASED]
+        names = [name for name in self._entries if name not in latest or latest[name].kind is DeployEventKind.RELEASED]
+        handovers = self.view.find(ROUTE_HANDOVERS, "stack", self.deploy.stack)
+        if waiting := {row.name for row in handovers if row.name in names and self.starting_successor(row.id)}:
+            names.sort(
+                key=lambda name: not waiting.isdisjoint((name, *(other.name for other in self.dependencies(name))))
+            )
+        return names
+
+    def starting_successor(self, service_id: str) -> Service | None:
+        """Return a service that has got one of this service's routes from the deploy, and has not been judged yet."""
+        owners = (outgoing.successor[0] for outgoing in outgoing_routes(self.view, service_id) if outgoing.successor)
+        changed = (
+            owner
+            for owner in owners
+            if owner.name in self.latest and self.latest[owner.name].kind is not DeployEventKind.RELEASED
+        )
+        return next((owner for owner in changed if self.judge_current(owner).result is DeployResult.IN_PROGRESS), None)
 
     def desired(self, name: str) -> DesiredService:
         desired = self.staged[name].desired

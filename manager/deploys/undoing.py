@@ -1,12 +1,14 @@
 """The next step of a deploy that has failed or was canceled, and takes back its changes. Pure.
 
-Changes are undone in reverse order, so a port, a route or a volume is free again before its former user gets it back.
+Changes are undone in reverse order, so a port or a volume is free again before its former user gets it back.
 Here `site` was to replace `web` on the same volume, and crashes:
 
     applied                     undone
     worker is updated           site is removed, and the deploy waits until it has stopped
     web is removed              web is created again from the spec that was kept
     site is created             worker is rolled back
+
+A route's former owner is restored first, since the route needs a ready task throughout.
 
 The deploy then waits for the verdicts on the restored versions. A service whose old version fails too, as it may after
 a migration, gets the new one again, once.
@@ -19,20 +21,21 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.compose.plan import STOP_MARGIN_S, takes_data
+from swarmpy.compose.plan import STOP_MARGIN_S, takes_data, without_ports
 from swarmpy.manager.deploys.regressions import failing_entry_points, probe_working
 from swarmpy.manager.deploys.results import superseded_spec
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.undo import rerun_reason
-from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, TaskState, enum_name
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.hook import HookState
+from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.template import lasting_template
@@ -51,11 +54,38 @@ _SETTLED: Final = (*_RETURNED, DeployEventKind.DISCARDED, DeployEventKind.STAYED
 def next_step(state: DeployState) -> Step:
     for event in reversed(state.latest.values()):
         if event.kind not in _SETTLED and (step := _undo(state, event)) is not None:
-            return step
+            return _hand_back_routes(state, step) or step
     deploys = stack_deploys(state.view, state.deploy.stack)
     if later := next((other for other in deploys if other.is_active and other.follows(state.deploy)), None):
         return state.ended(DeployResult.SUPERSEDED, later.summary)
     return _await_restored_versions(state)
+
+
+def _hand_back_routes(state: DeployState, step: Step) -> Step | None:
+    """Return what must happen before a service that has taken routes is removed or rolled back, if anything.
+
+    The former owners are restored first, and the service keeps serving until they are ready. That is impossible for a
+    former owner that also needs the service's ports or data.
+    """
+    if not isinstance(step, Write) or (service := state.service(step.event.name)) is None:
+        return None
+    for event in state.latest.values():
+        before = state.staged[event.name].before if event.kind not in _SETTLED and event.name in state.staged else None
+        if before is None or not conflicting_services(before, [service]):
+            continue
+        ports = [port for port in before.endpoint.ports if port.published]
+        if without_ports(service.spec, ports) is None and not takes_data(before, service.spec):
+            first = _undo(state, event)
+            if isinstance(first, Write) and first.event.kind is DeployEventKind.ROLLED_BACK:
+                return first
+    if (successor := state.starting_successor(service.id)) is None or successor.name in state.run.failed:
+        return None
+    return state.waiting(f"waits for {successor.name}, which takes a route back from {service.name}")
+
+
+def _rollback(state: DeployState, event: DeployEvent, spec: ServiceSpec | None) -> Write:
+    others = state.view.find(SERVICES, "stack", state.deploy.stack)
+    return Write(event, spec, conflicting_services(spec, others) if spec else ())
 
 
 def _await_restored_versions(state: DeployState) -> Step:
@@ -124,7 +154,7 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
         # gave up to another service, nor reverts a deploy that this one has superseded.
         is_halfway = before is not None and lasting_template(before) != lasting_template(service.spec)
         if has_released or (is_halfway and not reason_to_stay(state, service)):
-            return Write(rolled_back, before)
+            return _rollback(state, rolled_back, before)
         return with_events(state.deploy, state.now_s, rolled_back)
     if before is None:
         return None
@@ -136,7 +166,7 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
         return _stays(state, event, reason)
     is_scaled = staged.digest and service.spec.mode.replicas != staged.replicas
     restored = replace(before, mode=service.spec.mode) if is_scaled else before
-    return state.waiting_for_migration(service, with_own_hook=True) or Write(rolled_back, restored)
+    return state.waiting_for_migration(service, with_own_hook=True) or _rollback(state, rolled_back, restored)
 
 
 def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:

@@ -30,7 +30,7 @@ from swarmpy.manager.policy.halt import current_mark, halted_error, is_halted
 from swarmpy.manager.policy.health import tasks_with_new_health_policy
 from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.proxy_protocol import affects_excluded_sources
-from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, meets_route_constraints, serves_routes
+from swarmpy.manager.policy.routes import ROUTE_TABLES, meets_route_constraints, serves_routes
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
@@ -390,7 +390,7 @@ class Dispatcher:
         while (commit := watch.poll()) is not None:
             self._handle_commit(commit)
             may_affect_routes = (
-                may_affect_routes or affects_routes(commit) or affects_excluded_sources(self.view, commit)
+                may_affect_routes or self._edge.is_affected_by(commit) or affects_excluded_sources(self.view, commit)
             )
         if may_affect_routes and self._edge.refresh(self.view):
             for session in self._sessions.values():

@@ -13,8 +13,10 @@ from swarmpy.manager.certificates.needs import HostCertificates
 from swarmpy.manager.certificates.rows import read_secret, unseal_key
 from swarmpy.manager.dispatcher.mesh import checked_address
 from swarmpy.manager.policy.proxy_protocol import excluded_sources, unknown_addresses_problem
-from swarmpy.manager.policy.routes import all_routes, edge_settings, find_secret, serves_routes
-from swarmpy.manager.store.tables import ISSUER_KEYS
+from swarmpy.manager.policy.route_handovers import changing_services, served_routes
+from swarmpy.manager.policy.routes import affects_routes, edge_settings, find_secret, serves_routes
+from swarmpy.manager.store.commit import Commit
+from swarmpy.manager.store.tables import ISSUER_KEYS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
@@ -74,6 +76,17 @@ class EdgeSet:
         self._excluded_sources: tuple[str, ...] = ()
         self._new_rules = False  # COMPAT(0.10.0)
         self._unknown_addresses_problem = ""
+        self._changing_services: set[str] = set()
+
+    def is_affected_by(self, commit: Commit) -> bool:
+        """Return whether a commit may have changed the routes, or the service that gets a moving route's requests."""
+        if affects_routes(commit):
+            return True
+        if not self._changing_services:
+            return False
+        tasks = filter(None, (change.after or change.before for change in commit.changes_to(TASKS)))
+        changed = {*(task.service_id for task in tasks), *(change.id for change in commit.changes_to(SERVICES))}
+        return NODES in commit.tables or not changed.isdisjoint(self._changing_services)
 
     def is_served_by(self, node: Node | None) -> bool:
         return bool(self._entries) and node is not None and serves_routes(node, self.settings)
@@ -91,7 +104,7 @@ class EdgeSet:
 
     def refresh(self, view: StoreView) -> bool:
         """Reread routes and certificates from the store; return whether the nodes that serve routes need an update."""
-        entries = dict(_read_entries(view))
+        entries, self._changing_services = dict(_read_entries(view)), changing_services(view)
         changed = [key for key, entry in entries.items() if self._entries.get(key) != entry]
         changed += self._entries.keys() - entries.keys()
         account = view.get(ISSUER_KEYS, ACME_ACCOUNT)
@@ -198,9 +211,9 @@ def _ignores_backend_tls(node: Node) -> bool:
 
 def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate]]:
     certificates = HostCertificates(view)
-    for service, route in all_routes(view):
+    for service_id, service_name, route in served_routes(view):
         secret = find_secret(view, route.basic_auth) if route.basic_auth else None
-        yield (route.host, route.path), _Route(service.id, service.name, route, secret.payload if secret else "")
+        yield (route.host, route.path), _Route(service_id, service_name, route, secret.payload if secret else "")
         if route.tls is not TlsMode.OFF:
             for host in route.hosts:
                 if (row := certificates.served(route, host)).chain_pem:

@@ -178,6 +178,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         spec=before,
         previous_spec=None,
         baseline=None,
+        kept_ports=(),
         spec_version=number,
         origin=VersionOrigin(restored_from=previous.number, source=source),
         spec_revision=tx.revision,

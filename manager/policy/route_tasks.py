@@ -23,7 +23,9 @@ def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator
     serving: dict[str, list[tuple[Task, PortAliases]]] = {}
     for route in routes:
         service = view.get(SERVICES, route.service_id)
-        assert service is not None, "a route belongs to a service"
+        if service is None:  # it was removed before the route's next owner was created
+            yield route
+            continue
         if route.service_id not in serving:
             serving[route.service_id] = list(serving_tasks(view, service))
         target = TargetPort(route.spec.port)
@@ -53,6 +55,12 @@ def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, Por
         node = view.get(NODES, task.node_id) if task.is_discoverable else None
         if is_reachable(node) and not is_withheld(service, task):
             yield task, aliases.get(task.spec_version, {})
+
+
+def has_ready_task(view: StoreView, service: Service, port: int) -> bool:
+    """Return whether a task of a service is ready for a route's requests to a target port."""
+    target, tasks = TargetPort(port), serving_tasks(view, service)
+    return any(task.may_be_serving and _listens_on(task, aliases.get(target, target)) for task, aliases in tasks)
 
 
 def _listens_on(task: Task, port: TargetPort) -> bool:

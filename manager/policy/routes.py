@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS, SERVICES
+from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Capability, Node
@@ -14,7 +14,7 @@ from swarmpy.model.networking.route import EdgeSpec, RouteSpec
 from swarmpy.model.spec.secret import Secret
 from swarmpy.model.workload.service import Service
 
-ROUTE_TABLES: Final = (CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS, SERVICES)
+ROUTE_TABLES: Final = (CERTIFICATES, CLUSTERS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS, SERVICES)
 """The tables to watch for `affects_routes`."""
 
 
@@ -51,7 +51,7 @@ def meets_route_constraints(node: Node, settings: EdgeSpec) -> bool:
 
 def affects_routes(commit: Commit) -> bool:
     """Return whether a commit may have changed routes, their settings, their secrets or their certificates."""
-    if not commit.tables.isdisjoint((CERTIFICATES, CLUSTERS, ISSUER_KEYS, SECRETS)):
+    if not commit.tables.isdisjoint((CERTIFICATES, CLUSTERS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS)):
         return True
     return any(_routing(change.before) != _routing(change.after) for change in commit.changes_to(SERVICES))
 

@@ -27,6 +27,7 @@ from swarmpy.model.deploys.history import DeployRecord, HistoryEntry
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.networking.certificate import Certificate, DnsZone, IssuerKey
 from swarmpy.model.networking.network import Network
+from swarmpy.model.networking.route_handover import RouteHandover
 from swarmpy.model.placement.shared_volumes import shareable_volumes
 from swarmpy.model.spec.config import Config
 from swarmpy.model.spec.payloads import Payload
@@ -340,3 +341,14 @@ STATE_HISTORY: Final[Table[StateHistory]] = Table(
     37, "state_history", "history of the state", StateHistory, Scope.ADMIN
 )
 NEWER_STATES: Final[Table[NewerState]] = Table(38, "newer_states", "report of newer state", NewerState, Scope.ADMIN)
+ROUTE_HANDOVERS: Final[Table[RouteHandover]] = Table(
+    39,
+    "route_handovers",
+    "route hand-over",
+    RouteHandover,
+    Scope.ADMIN,
+    (_by("stack"),),
+    owner=StackOwner(attrgetter("stack"), Role.OPERATOR),
+    is_derived=True,
+    level=13,
+)

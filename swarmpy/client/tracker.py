@@ -21,7 +21,6 @@ from swarmpy.model.old_formats import node_absence
 from swarmpy.model.placement.desired_slots import desired_node_ids
 from swarmpy.model.placement.required_capabilities import blocking_faults
 from swarmpy.model.reports.task_waits import find_waits
-from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import RestartCondition, TaskState, UpdateState
 from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.workload.members import describe_wait
@@ -395,7 +394,7 @@ class ProgressTracker:
         if task.spec_version == self._service.spec_version:
             return True
         version = self._templates.get(task.spec_version)
-        return version is not None and _has_same_template(version, self._service.spec)
+        return version is not None and _has_same_template(version, self._service)
 
     def _half_initialized_message(self) -> str:
         task = next(iter(half_initialized_tasks(self._tasks.values())), None)
@@ -445,9 +444,10 @@ class ProgressTracker:
         )
 
 
-def _has_same_template(version: ServiceVersion, spec: ServiceSpec) -> bool:
-    """Return whether `version` has the same task template as `spec`, ignoring placement. If so, its tasks can stay."""
-    return task_template(version.task, version.ports) == task_template(spec.task, target_ports(spec))
+def _has_same_template(version: ServiceVersion, service: Service) -> bool:
+    """Return whether `version` has the service's task template, ignoring placement. If so, its tasks can stay."""
+    ports = target_ports(service.spec, service.kept_ports)
+    return task_template(version.task, version.ports) == task_template(service.spec.task, ports)
 
 
 def _recency_key(task: Task) -> tuple[int, float, int]:

@@ -42,6 +42,13 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
 """The route options that restrict requests, each with a test of whether the restored route would loosen that option."""
 
 
+def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
+    """Return `route` with each restriction of `strict` that it would loosen."""
+    return replace(
+        route, **{name: getattr(strict, name) for name, lifts in RESTRICTIONS.items() if lifts(strict, route)}
+    )
+
+
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
     """Return the spec for a rollback, adjusted to keep the present data protection and the routes' access rules.
 
@@ -102,11 +109,11 @@ def _restrict(restored: Sequence[RouteSpec], present: Sequence[RouteSpec]) -> It
             continue
         if route.tls is TlsMode.OFF:  # a host has one TLS setting for all its paths
             route = replace(route, tls=present[0].tls, tls_secret=present[0].tls_secret)
-        kept = {name: getattr(strict, name) for name, lifts in RESTRICTIONS.items() if strict and lifts(strict, route)}
+        restricted = with_restrictions_of(strict, route) if strict else route
         if route.path == path:
-            yield replace(route, **kept)
-        elif strict and kept:
-            yield replace(route, path=path, strip_prefix=strict.strip_prefix, redirect_from=(), **kept)
+            yield restricted
+        elif strict and restricted != route:
+            yield replace(restricted, path=path, strip_prefix=strict.strip_prefix, redirect_from=())
 
 
 def _route_for(routes: Sequence[RouteSpec], path: str) -> RouteSpec | None:

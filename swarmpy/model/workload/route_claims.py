@@ -74,3 +74,13 @@ def without_conflicting_routes(spec: ServiceSpec, claims: RouteClaims) -> Servic
     """
     routes = tuple(route for route in spec.routes if not claims.conflict(route, is_exclusive=is_dashboard(spec)))
     return spec if routes == spec.routes else replace(spec, routes=routes, endpoint=spec.effective_endpoint)
+
+
+def conflicting_services(spec: ServiceSpec, services: Iterable[Service]) -> tuple[Service, ...]:
+    """Return the other services that would have to give up a route for those of `spec`."""
+    if not spec.routes:
+        return ()
+    claims = RouteClaims()
+    claims.add(spec.name, spec.routes)
+    others = (service for service in services if service.name != spec.name)
+    return tuple(other for other in others if without_conflicting_routes(other.spec, claims) is not other.spec)

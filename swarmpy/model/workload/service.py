@@ -138,6 +138,8 @@ class Service(Model, frozen=True):
     Writers:
         specs, `spec_version`: the API, and the orchestrator on an automatic rollback.
         `origin`: whoever writes `spec_version`.
+        `kept_ports` (feature level 13; the target ports that the current version's tasks have beyond those of the spec,
+            for routes that are moving to other services): whoever changes the task template.
         `hook_run` (the latest before-update hook): the leader's hook runner.
         `endpoint`: the allocator.
         `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.
@@ -194,12 +196,13 @@ class Service(Model, frozen=True):
     had_good_verdict: bool = False
     has_acknowledged_protections: bool = False
     sent_directories: tuple[SentDirectory, ...] = ()
+    kept_ports: tuple[int, ...] = ()
 
     @property
     def effective_spec(self) -> ServiceSpec:
         """The spec plus the volumes for its image's `VOLUME` paths and the swarm's defaults. Never store this spec."""
         spec = with_image_volumes(self.spec, self.image_volumes)
-        return with_safe_defaults(spec) if self.has_safe_defaults else spec
+        return with_safe_defaults(spec, has_clients=bool(self.kept_ports)) if self.has_safe_defaults else spec
 
     @property
     def editable_spec(self) -> ServiceSpec:
@@ -214,7 +217,8 @@ class Service(Model, frozen=True):
         """The update settings that are in effect for the latest update."""
         if not self.has_safe_defaults:
             return self.spec.update
-        return safe_update_policy(self.previous_spec, with_image_volumes(self.spec, self.image_volumes))
+        spec = with_image_volumes(self.spec, self.image_volumes)
+        return safe_update_policy(self.previous_spec, spec, has_clients=bool(self.kept_ports))
 
     @property
     def has_safe_failure_action(self) -> bool:

@@ -80,7 +80,7 @@ def without_owner(mount: Mount) -> Mount:
     )
 
 
-def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:
+def target_ports(spec: ServiceSpec, more_tcp_ports: Iterable[int] = ()) -> tuple[ServicePort, ...]:
     """Return the host ports that each task needs: all host-mode ports, and one for each remaining target port.
 
     A target published in host mode needs no second port, because the load balancers use that one too.
@@ -98,6 +98,7 @@ def target_ports(spec: ServiceSpec) -> tuple[ServicePort, ...]:
     }
     served = {(port.target, port.transport) for port in on_host}
     targets = {(port.target, port.transport) for port in spec.effective_endpoint.ports}
+    targets.update((port, Transport.TCP) for port in more_tcp_ports)
     others = (ServicePort(target=target, transport=transport) for target, transport in targets - served)
     return tuple(sorted((*on_host, *others), key=_port_sort_key))
 

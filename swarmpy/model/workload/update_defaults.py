@@ -18,8 +18,12 @@ from swarmpy.model.storage.image_volumes import uncovering_paths
 from swarmpy.model.storage.mounts import is_host_setting, normalize_path
 
 
-def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec with the safe value of each omitted setting."""
+def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool = False) -> ServiceSpec:
+    """Return the spec with the safe value of each omitted setting.
+
+    Args:
+        has_clients: the service gets requests even if the spec has no route or published port.
+    """
     if spec.omitted is None or spec.mode.kind.is_job:
         return spec
     update, rollback = spec.update, spec.rollback
@@ -28,7 +32,11 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
         update = replace(update, failure_action=FailureAction.ROLLBACK)
     # Use start-first only for a service with a route or a published port. Any other service may be a job scheduler, of
     # which two copies must not run at once.
-    if _is_stateless(spec) and _has_entry_point(spec) and not (spec.at_most_one or occupies_node_ports(spec)):
+    if (
+        _is_stateless(spec)
+        and (has_clients or _has_entry_point(spec))
+        and not (spec.at_most_one or occupies_node_ports(spec))
+    ):
         if "update.order" in omitted:
             update = replace(update, order=UpdateOrder.START_FIRST)
         # Copy the update's order: if tasks must not overlap in an update, they must not in a rollback either.
@@ -37,9 +45,9 @@ def with_safe_defaults(spec: ServiceSpec) -> ServiceSpec:
     return replace(spec, update=update, rollback=rollback)
 
 
-def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec) -> UpdateConfig:
+def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec, *, has_clients: bool = False) -> UpdateConfig:
     """Return the safe settings for the update from `previous` to `spec`."""
-    update = with_safe_defaults(spec).update
+    update = with_safe_defaults(spec, has_clients=has_clients).update
     if previous is not None and has_new_image_for_data(previous, spec) and _has_default_for_data(spec):
         return replace(update, failure_action=FailureAction.PAUSE)
     return update

@@ -6,7 +6,8 @@ With `-slowstop` it keeps running for `SLOW_STOP_S` after it was told to stop. A
 completes after that many seconds, and one with `-quits` at once.
 
 A node reports the listener of a task with `-server`, which needs no declared port. With `-slowserver` it opens only a
-debugger's port on loopback until `SLOW_START_S`, and with `-loopback` its own port there.
+debugger's port on loopback until `SLOW_START_S`, and with `-loopback` its own port there. A task with
+`-slowready` becomes ready only after `SLOW_READY_S`.
 """
 
 from __future__ import annotations
@@ -67,6 +68,7 @@ USE_INTERVAL_S = inventory.USE_INTERVAL_S / USE_SPEEDUP
 LATE_CRASH_S = 7.0
 SLOW_STOP_S = 3.0
 SLOW_START_S = 70.0
+SLOW_READY_S = 40.0
 DEBUG_PORT = 9229
 START_FAULTS = ("crash", "health check", "smoke test")
 DESCRIPTION = NodeDescription(
@@ -435,7 +437,7 @@ class Worker:
             self.crash(process)
         elif process.image.endswith("-quits") or (command[:1] == ("sleep",) and uptime_s >= float(command[1])):
             self._exit(process, state=TaskState.COMPLETE, exit_code=0)
-        elif not status.ready and uptime_s >= STARTUP_S:
+        elif not status.ready and uptime_s >= (SLOW_READY_S if process.image.endswith("-slowready") else STARTUP_S):
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
             self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
         elif status.ready and process.image.endswith(("server", "-loopback")):
