@@ -14,6 +14,9 @@ from swarmpy.model.states import MountType
 _DOCKER_PROVIDER: Final = re.compile(r"(?:providers[._]|--)docker(?!=false)")
 _SWARM_PROVIDER: Final = re.compile(r"(?:providers[._]swarm|swarmmode)(?!=false)")
 _NGINX_IMAGE: Final = re.compile(r"nginx-proxy(?![-/])|docker-gen")
+_NGINX_PASSWORDS: Final = "/etc/nginx/htpasswd"
+_OPEN_CADDY_DIRECTIVES: Final = ("reverse_proxy", "encode", "header", "log", "redir", "tls", "request_body")
+"""The directives without which a site admits no more clients."""
 _CADDY_SITE_LABEL: Final = re.compile(r"caddy(?:_\d+)?")
 _CADDY_UPSTREAMS: Final = re.compile(r"\{\{\s*upstreams(?:\s+https?)?\s+(\d+)\s*\}\}")
 _HOST: Final = re.compile(r"(?:\*\.)?[\w-]+(?:\.[\w-]+)*")
@@ -68,7 +71,23 @@ def discovering_proxies(specs: Sequence[ServiceSpec]) -> Iterator[DiscoveringPro
         found = (
             find(other) for other in specs if other is not spec and not other.routes and not other.mode.kind.is_job
         )
-        yield DiscoveringProxy(product, spec, observer, tuple(filter(None, found)))
+        yield DiscoveringProxy(product, spec, observer, _with_routes(product, spec, [*filter(None, found)], specs))
+
+
+def _with_routes(
+    product: str, proxy: ServiceSpec, backends: Sequence[Backend], specs: Sequence[ServiceSpec]
+) -> tuple[Backend, ...]:
+    """Return the backends with the routes that depend on the whole stack, and without any that would open a site."""
+    if product == "Traefik":
+        suggestions = traefik.suggest(specs, {spec.name: _default_port(spec, "PORT") for spec in specs})
+        pairs = ((backend.spec, suggestions[backend.spec.name]) for backend in backends)
+        return tuple(
+            Backend(spec, tuple(own.routes if own.is_complete else ()), tuple(own.notes)) for spec, own in pairs
+        )
+    container = proxy.task.container
+    targets = (file.target for file in (*container.mounts, *container.secrets, *container.configs))
+    may_restrict = any(target.startswith(_NGINX_PASSWORDS) for target in targets)
+    return tuple(Backend(backend.spec, ()) if may_restrict else backend for backend in backends)
 
 
 def reads_services(spec: ServiceSpec) -> bool:
@@ -118,8 +137,7 @@ def _traefik_backend(spec: ServiceSpec) -> Backend | None:
     labels = {key.lower(): value for key, value in spec.task.container.labels.items()}
     if not _has_traefik_labels(labels):
         return None
-    routes = dict.fromkeys(traefik.routes(labels, _default_port(spec, "PORT")))
-    return Backend(spec, tuple(routes), tuple(traefik.differences(labels)))
+    return Backend(spec, ())
 
 
 def _nginx_backend(spec: ServiceSpec) -> Backend | None:
@@ -129,7 +147,8 @@ def _nginx_backend(spec: ServiceSpec) -> Backend | None:
     path, port = env.get("VIRTUAL_PATH", "").removesuffix("/"), env.get("VIRTUAL_PORT") or _default_port(spec, "80")
     scheme = ",scheme=https" if env.get("VIRTUAL_PROTO") == "https" else ""
     is_expressible = env.get("VIRTUAL_PROTO", "http") in ("http", "https") and not path.startswith("~")
-    hosts = _hosts(env["VIRTUAL_HOST"]) if is_expressible and not env.get("VIRTUAL_DEST") else []
+    is_open = env.get("NETWORK_ACCESS") != "internal"
+    hosts = _hosts(env["VIRTUAL_HOST"]) if is_expressible and is_open and not env.get("VIRTUAL_DEST") else []
     return Backend(spec, tuple(f"{host}{path}:{port}{scheme}" for host in hosts))
 
 
@@ -142,8 +161,11 @@ def _caddy_backend(spec: ServiceSpec) -> Backend | None:
     for site in sites:
         match = _CADDY_UPSTREAMS.fullmatch(labels[f"{site}.reverse_proxy"].strip())
         routes += (f"{host}:{match[1] if match else _default_port(spec, 'PORT')}" for host in _hosts(labels[site]))
-    has_more = any(key.startswith(f"{site}.") and key != f"{site}.reverse_proxy" for key in labels for site in sites)
-    return Backend(spec, tuple(routes), ("its other Caddy directives are not included",) if has_more else ())
+    own = (key.partition(".")[2] for key in labels if key.partition(".")[0] in sites)
+    others = [key for key in own if key not in ("", "reverse_proxy")]
+    if any("client_auth" in key or not key.lstrip("0123456789_").startswith(_OPEN_CADDY_DIRECTIVES) for key in others):
+        return Backend(spec, ())
+    return Backend(spec, tuple(routes), ("its other Caddy directives are not included",) if others else ())
 
 
 def _hosts(text: str) -> list[str]:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from swarmpy.compose.discovery import Backend, DiscoveringProxy
+from swarmpy.compose.traefik import route_list
 from swarmpy.compose.warning_format import join_words
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement import colocation
@@ -109,10 +110,10 @@ def _route_fix(proxy: DiscoveringProxy) -> Iterator[str]:
     for spec, routes, differences in (
         (backend.spec, backend.routes, backend.differences) for backend in proxy.backends
     ):
-        quoted = ", ".join(f'"{route}{",tls=off" if is_plain else ""}"' for route in routes)
+        quoted = route_list(f"{route},tls=off" if is_plain else route for route in routes)
         caveats = [*(["PORT is the port that it listens on"] if ":PORT" in quoted else []), *differences]
         remark = f" ({'; '.join(caveats)})" if caveats else ""
-        lines.append(f"to {_short(spec)}: `x-swarmpy: {{routes: [{quoted}]}}`{remark}")
+        lines.append(f"to {_short(spec)}: `{quoted}`{remark}")
     yield "\n        ".join(lines)
 
 

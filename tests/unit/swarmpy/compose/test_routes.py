@@ -91,7 +91,7 @@ BALANCER = "traefik.http.services.web.loadbalancer"
         ("Host(`a.test`)", [PORT], '["a.test:8000"]}'),
         ("Host(`a.test`, `b.test`)", [], '["a.test:PORT", "b.test:PORT"]}'),
         ("Host(`a.test`) && PathPrefix(`/api/`) || Host(`b.test`)", [PORT], '["a.test/api:8000", "b.test:8000"]}'),
-        ("Host(`a.test`)", [PORT, "traefik.http.routers.web.middlewares=auth"], "are not included"),
+        ("Host(`a.test`)", [PORT, "traefik.http.routers.web.middlewares=auth"], "and may restrict access"),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=true"], '["a.test:8000,sticky"]}'),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=false"], '["a.test:8000"]}'),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie.name=x"], "name and attributes cannot be set"),
