@@ -49,6 +49,7 @@ from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.backups.calls import ResticCalls
+from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.image_source import ImageSource
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
@@ -175,7 +176,7 @@ class Manager:
         self._lock = AutolockKeyEncryptor(
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
         )
-        self._applied_bytes = 0
+        self._applied_bytes, self._boot = 0, Boot()
         self._loop_failures: dict[AuxiliaryLoop, LoopFailure | None] = {}
         self._lag = EventLoopLagMonitor()
         self._channels = ChannelCache(self._live_identity.current)
@@ -375,6 +376,7 @@ class Manager:
             self._dispatcher.election.start()
         else:
             self._dispatcher.election.end()
+            self._boot.is_pending = False
 
     async def _admit(self, request: node_pb2.IssueCertificateRequest) -> node_pb2.IssueCertificateResponse:
         """Admit a node that contacted this manager's bootstrap port, forwarding the request to the leader if needed."""
@@ -464,7 +466,9 @@ class Manager:
                 store, self._raft, clock, partial(self._pinger.find_failures, on_mesh=True)
             ),
             AuxiliaryLoop.MOVE_NOTICES: lambda: MoveAnnouncer(store, clock, identity, dispatcher.connected_nodes),
-            AuxiliaryLoop.BACKUPS: lambda: BackupRunner(store, clock, self._backup_calls, dispatcher.is_silent),
+            AuxiliaryLoop.BACKUPS: lambda: BackupRunner(
+                store, clock, self._backup_calls, dispatcher.is_silent, self._boot
+            ),
             AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
             AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
             # The gRPC servers keep references to the following loops, so every term reuses the same objects. Each

@@ -36,7 +36,7 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
         for condition, summary, found, since in _problems(view, status, now):
             yield ClusterIssue(
                 key=issue_key(condition, status.id),
-                severity=Severity.WARNING.value,
+                severity=(Severity.CRITICAL if condition is Condition.BACKUP_DIVERGED else Severity.WARNING).value,
                 kind=kind,
                 object_id=owner.id,
                 name=name,
@@ -89,6 +89,8 @@ def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tup
     if status.latest:
         last = f"the last {'' if status.shrinkage else 'good '}backup was made {_age(status, now)}"
     retry, commands = _retry(view, status)
+    if status.has_diverged:
+        yield Condition.BACKUP_DIVERGED, f"has two histories of backups of {label}", _for_divergence(status), 0.0
     if status.latest and status.shrinkage:
         yield Condition.BACKUP_SHRUNK, f"has much less data in {label}", _for_shrinkage(status), 0.0
     if error := status.problem or status.backup.error:
@@ -129,6 +131,14 @@ def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ..
         return f"have an admin run {resume.quoted} to {resume.description}", (resume,)
     run = remedies.run_backup(status)
     return f"fix that, and run {run.quoted}", () if status.problem else (run,)
+
+
+def _for_divergence(status: BackupStatus) -> IssueAdvice:
+    which = (status.volume,) if status.volume else ("--state", "--target", status.target)
+    accept = Remedy(("backup", "accept", *which), "choose this swarm's backups", gives_up_data=True)
+    cause = f"a copy of this swarm, such as a cloned server, also makes backups in {status.target}"
+    fix = f"shut down the copy, and have an admin run {accept.quoted} in the real swarm"
+    return IssueAdvice(cause, f"{fix}; until then, no backup expires, and a restore needs --backup", (accept,))
 
 
 def _for_shrinkage(status: BackupStatus) -> IssueAdvice:

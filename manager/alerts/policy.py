@@ -57,6 +57,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.MESH_CONVERSION_STUCK: 60.0,
     Condition.BACKUP_FAILED: 30.0,
     Condition.BACKUP_OVERDUE: 0.0,
+    Condition.BACKUP_DIVERGED: 0.0,
     Condition.BACKUP_SHRUNK: 0.0,
     Condition.BACKUP_UNVERIFIED: 0.0,
     Condition.IMAGE_COPIES_MISSING: 600.0,  # longer than copying an image or rebooting a node takes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
@@ -18,6 +19,7 @@ from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_ser
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use, is_named_after
+from swarmpy.manager.backups.histories import choose_history, reader_stamp
 from swarmpy.manager.backups.owners import claim_target
 from swarmpy.manager.backups.targets import (
     all_targets,
@@ -33,7 +35,7 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLU
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.access.users import Role
-from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.backup import BackupStatus, BackupWork, swarm_status_id
 from swarmpy.model.storage.backup_history import current_owner, next_record
 from swarmpy.model.storage.backup_target import (
     MAX_TARGETS,
@@ -181,10 +183,13 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
+        await self._choose_histories(volume, target_of_volume(view, volume, request.target).name)
+        if not volume:
+            return pb.BackupsResponse()
         if (covered := _covered_volume(view, volume)) is None or covered.service is None:
             raise not_found(f"volume {volume} is not in any service's backups: see `swarmpy backup ls`")
         stack, repository = covered.service.stack, await self._writable(view, volume, covered.policy.target)
-        if not (points := await self._calls.list_points(repository)):
+        if not (points := [point for point in await self._calls.list_points(repository) if not point.is_rejected]):
             raise precondition(f"volume {volume} has no backups, so there is nothing to accept")
         records, latest = await self._calls.list_records(repository), replace(points[-1], shrunk_from_bytes=0)
         owner = stack if is_named_after(volume, stack) else current_owner(records)
@@ -197,6 +202,23 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
         await self._store.update(change, request_id=request_id)
         return pb.BackupsResponse()
+
+    async def _choose_histories(self, volume: str, target_name: str) -> None:
+        """Choose this swarm's backups over a clone's: those of its state, and of a volume unless that is empty."""
+
+        def settle(status_id: str, tx: Transaction) -> None:
+            if (status := tx.get(BACKUPS, status_id)) is not None:
+                status = plan.with_work(status, BackupWork.BACKUP, requested=status.backup.requested + 1)
+                tx.update(BACKUPS, replace(status, has_diverged=False))
+
+        for name, status_id in {volume: volume, "": swarm_status_id(target_name)}.items():
+            if (status := self._store.view().get(BACKUPS, status_id)) is None or status.stamp is None:
+                continue
+            repository = await self._writable(self._store.view(), name, target_name)
+            points = await self._calls.list_points(repository)
+            reader = reader_stamp(self._store.view(), status_id, target_name)
+            if await choose_history(self._calls, repository, points, reader) or status.has_diverged:
+                await self._store.update(partial(settle, status_id))
 
     async def DeleteBackups(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)

@@ -31,7 +31,8 @@ from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.volumes import transitions
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.stack_deploy import StackDeploy
-from swarmpy.model.storage.backup import BackupPoint, RestoredBackup, saved_together, select_point
+from swarmpy.model.storage.backup import BackupPoint, RestoredBackup, saved_together
+from swarmpy.model.storage.backup_order import select_point
 from swarmpy.model.storage.restore_point import RestorePoint
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
@@ -155,17 +156,19 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
         Where possible, all chosen backups come from the same backup run.
         """
-        view = self._store.view()
+        view, now = self._store.view(), self._clock.now()
         volumes = named if request.new_name else restores.with_lost_companions(view, named)
         targets = [target_of_volume(view, volume, request.target if volume in named else "") for volume in volumes]
         points: list[list[BackupPoint]] = []
         chosen: list[BackupPoint] = []
         for volume, target in zip(volumes, targets, strict=True):
             ref = request.backup if volume in named else ""
-            points.append(await restorable_points(self._calls, view, target, volume, is_explicit=bool(request.backup)))
+            points.append(
+                await restorable_points(self._calls, self._store, target, volume, now, is_explicit=bool(request.backup))
+            )
             point = next((point for point in points[-1] if chosen and point.run and point.run == chosen[0].run), None)
             label = f"volume {volume} in {target.name}"
-            chosen.append(point or select_point(points[-1], label, at=request.at, ref=ref, now=self._clock.now()))
+            chosen.append(point or select_point(points[-1], label, at=request.at, ref=ref, now=now))
         together = chosen if request.backup else saved_together(chosen, points)
         return [
             RestoredBackup(volume=volume, target_id=target.id, point=point)

@@ -14,6 +14,7 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
+from swarmpy.manager.backups.histories import Boot, Histories
 from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.owners import OwnerChecks
 from swarmpy.manager.backups.reconnect import reconnecting
@@ -45,14 +46,21 @@ class BackupRunner:
 
     Args:
         is_silent: returns whether a node, given its id, has no live session with this leader.
+        boot: shared by all terms of this manager.
     """
 
     def __init__(
-        self, store: Store, clock: Clock, calls: BackupCalls, is_silent: Callable[[str], bool] = lambda _: False
+        self,
+        store: Store,
+        clock: Clock,
+        calls: BackupCalls,
+        is_silent: Callable[[str], bool] = lambda _: False,
+        boot: Boot | None = None,
     ) -> None:
         self._store, self._clock, self._calls, self._is_silent = store, clock, calls, is_silent
         self._awaits_nodes, self._started_s = True, clock.monotonic()
         self._owners = OwnerChecks(store, clock, calls)
+        self._histories, self._boot = Histories(store, clock, calls), boot or Boot(is_pending=False)
         self._running: dict[asyncio.Task[None], plan.Job] = {}
         # The tasks that this loop has cancelled. `Task.cancelling()` cannot be used instead: before Python 3.13, a
         # TaskGroup that has handled a failure can leave it above 0.
@@ -60,7 +68,9 @@ class BackupRunner:
         self._job_ended = asyncio.Event()
 
     async def run(self) -> None:
+        await self._histories.end_all(self._boot)
         async with asyncio.TaskGroup() as group:
+            group.create_task(keep_watching("backups", self._store, self._histories.follow, BACKUP_TARGETS, BACKUPS))
             group.create_task(keep_watching("backups", self._store, self._give_way, NODES, TASKS))
             follow = partial(self._follow, group)
             await keep_watching("backups", self._store, follow, BACKUP_TARGETS, BACKUPS, VOLUME_TRANSFERS)
@@ -207,6 +217,7 @@ class BackupRunner:
             if (point := statuses[0].latest) is not None:
                 await self._calls.verify(job.node_id, repositories[0], point, prune=bool(policy.keep_s), part=part)
             return {}
+        repositories = await self._histories.stamped([status.id for status in statuses], repositories)
         if (claim := job.covered[0].claim) is not None:
             hostname = claimed_hostname(self._store.view(), claim)
             pinned = list(pinned_backups(self._store.view(), job.ids))

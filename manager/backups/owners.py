@@ -21,13 +21,16 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, foreign_repository_problem, is_named_after
+from swarmpy.manager.backups.histories import reader_stamp
 from swarmpy.manager.backups.targets import unseal_access, with_ownership
+from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.storage.backup import BackupPoint, BackupStatus
 from swarmpy.model.storage.backup_history import current_owner, next_record, without_other_swarms
+from swarmpy.model.storage.backup_order import divergence_error, rival_backups
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership, RepositoryAccess, TargetAccess
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.util.clock import Clock
@@ -57,22 +60,32 @@ async def claim_target(
 
 
 async def restorable_points(
-    calls: BackupCalls, view: StoreView, target: BackupTarget, volume: str, *, is_explicit: bool
+    calls: BackupCalls, store: ApiStore, target: BackupTarget, volume: str, now: float, *, is_explicit: bool
 ) -> list[BackupPoint]:
     """Return the backups of a volume that a restore may choose from.
 
-    Backups that another swarm made, or that have shrunk, are included only if the user has named a backup.
+    Backups that another swarm made, or that have shrunk, are included only if the user has named a backup. Raises
+    if a clone has made backups too, and no admin has chosen between the histories.
     """
-    access = unseal_access(view, target)
+    access = unseal_access(store.view(), target)
     repository = repository_access(access, volume)
     points = await calls.list_points(repository)
     if is_explicit:
         return points
+    view = store.view()  # read after the listing, so that it knows of every backup that this swarm has made
     if points and (owner := await _other_stack(calls, view, target, repository)) is not None:
         problem = foreign_repository_problem(volume, owner, target.name)
         raise precondition(f"volume {volume}: {problem}. To restore a backup anyway, name it with --backup")
-    own = without_other_swarms(points, await calls.list_records(repository_access(access)), get_cluster(view).identity)
-    trusted = [point for point in own if not point.shrunk_from_bytes]
+    if rivals := rival_backups(points, reader := reader_stamp(view, volume, target.name)):
+        fix = f", or choose this swarm's history with `swarmpy backup accept {volume}`"
+        raise divergence_error(f"volume {volume} in {target.name}", rivals, reader, fix)
+    own, identity = points, get_cluster(view).identity
+    if any(point.stamp is None or point.stamp.owner != identity for point in points):
+        own = without_other_swarms(points, await calls.list_records(repository_access(access)), identity)
+    trusted = [point for point in own if not (point.shrunk_from_bytes or point.is_rejected)]
+    if (status := view.get(BACKUPS, volume)) and status.latest in trusted and status.latest and not status.latest.stamp:
+        # Without stamps, only the status shows that a backup which is dated in the future was not made last.
+        trusted = [point for point in trusted if point == status.latest or point.stamp or not point.is_dated_after(now)]
     if points and not trusted:
         fix = f"to restore anyway, name a backup from `swarmpy backup ls {volume}` with --backup"
         raise precondition(

@@ -89,7 +89,9 @@ def reconciled(status: BackupStatus | None, covered: BackupSubject, now: float) 
     service, claim, schedule = covered.service, covered.claim, Schedule(cron=covered.policy.schedule)
     target = "" if covered.target is None else covered.target.name
     if target != status.target:
-        status = replace(_unscheduled(status), target=target, latest=None)
+        status = replace(_unscheduled(status), target=target, latest=None, stamp=None, has_diverged=False)
+    if covered.target is not None and covered.target.is_read_only:
+        status = status.without_history()  # the target's owner adds backups meanwhile
     if schedule.cron != status.schedule or _is_too_far_ahead(schedule, status.backup.next_at, now - now % 60):
         next_at = now if claim is None else next_run_after(schedule, now)
         backup = replace(status.backup, next_at=next_at)
@@ -170,9 +172,12 @@ def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> 
     if saved.is_first:  # the repository is new, so earlier trial restores say nothing about it
         status = with_work(status, BackupWork.TRIAL, next_at=0.0, ended_at=0.0, error="", failures=0)
     overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
+    if saved.is_overtaken:  # a restore would not choose this backup, so make another at once
+        status = with_work(status.without_history(), BackupWork.BACKUP, next_at=status.backup.ended_at)
     return replace(
         status,
         latest=saved.point,
+        has_diverged=saved.has_diverged,
         retention_error=saved.retention_error,
         image_error=saved.image_error,
         overdue_at=overdue_at,
@@ -299,7 +304,7 @@ def _follows_volumes(view: StoreView, job: Job, now: float) -> bool:
     volumes = [backup for backup in view.all(BACKUPS) if backup.volume and backup.target == state.target]
     if state.backup.error or state.latest is None:
         return False
-    saved_at = state.latest.created_at
+    saved_at = 0.0 if state.latest.is_dated_after(now) and state.backup.ended_at > now else state.latest.created_at
     is_behind = any(saved_at < volume.backup.ended_at <= now and not volume.backup.error for volume in volumes)
     moves = (transfer for transfer in view.all(VOLUME_TRANSFERS) if transfer.is_committed and not transfer.is_in_place)
     is_behind |= any(saved_at < move.updated_at <= now for move in moves)

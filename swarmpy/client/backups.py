@@ -127,12 +127,13 @@ class Backups:
         response = await self._call(self._stub.ListPoints, request, TARGET_TIMEOUT_S)
         return [from_proto(point, BackupPoint) for point in response.points]
 
-    async def accept(self, volume: str) -> None:
+    async def accept(self, volume: str, *, target: str = "") -> None:
         """Accept a volume's current data, and request a backup.
 
-        Use this if the volume has shrunk, or if another stack has made backups under the volume's name.
+        Use this if the volume has shrunk, or if another stack or a clone of the swarm has made backups under its name.
+        An empty `volume` stands for the swarm's state in `target`.
         """
-        request = pb.VolumeBackupsRequest(request_id=self._call.request_id(), volume=volume)
+        request = pb.VolumeBackupsRequest(request_id=self._call.request_id(), volume=volume, target=target)
         await self._call(self._stub.AcceptVolume, request, TARGET_TIMEOUT_S)
 
     async def delete(self, volume: str, *, target: str = "") -> None:
@@ -284,9 +285,9 @@ class NodeBackups:
         fill(request.point, point)
         await self._call(self._stub.LoadDump, request, _WORK_TIMEOUT_S)
 
-    async def fetch_state(self, target: TargetAccess, at: float) -> list[bytes]:
+    async def fetch_state(self, target: TargetAccess, at: float, backup: str = "") -> list[bytes]:
         """Download a backup of the swarm's state in chunks. They stay in memory, since they hold the swarm's keys."""
-        request = pb.FetchStateRequest(at=at)
+        request = pb.FetchStateRequest(at=at, backup=backup)
         fill(request.repository, repository_access(target))
         return [
             data async for data in self._call.stream(lambda: self._stub.FetchState(request), lambda chunk: chunk.data)

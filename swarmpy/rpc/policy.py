@@ -182,6 +182,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Backups": {
         "ListBackups": Policy(Runs.READ, Role.VIEWER, "view backups"),
         "ListPoints": Policy(Runs.LEADER, Role.VIEWER, "view backups"),
+        "ReadBackup": Policy(Runs.READ, Role.ADMIN, "read the files in backups", audit=Audit.CALL),  # as for an export
         "RunBackups": Policy(Runs.LEADER, Role.OPERATOR, "run backups"),
         "ListTargets": Policy(Runs.READ, Role.ADMIN, "manage backup targets"),
         "AddTarget UpdateTarget RemoveTarget": Policy(Runs.LEADER, Role.ADMIN, "manage backup targets"),

@@ -19,8 +19,9 @@ from swarmpy.api.v1 import backups_pb2_grpc
 from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.errors import precondition
 from swarmpy.model.spec.backup_policy import BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint, select_point
+from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.model.storage.backup_history import without_other_swarms
+from swarmpy.model.storage.backup_order import divergence_error, rival_backups, select_point
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.util.aio.cancellation import race
@@ -74,7 +75,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             await self._lock(access).run_when_idle(partial(repository.free_space, has_retention=request.prune))
         return pb.NodeBackupsResponse()
 
-    async def RestoreFiles(self, request: pb.RestoreFilesRequest, context: Any) -> pb.NodeBackupsResponse:
+    async def RestoreFiles(self, request: pb.RestoreFilesRequest, context: Any) -> pb.RestoredFiles:
         from swarmpy.worker.backup.restore import restore_files
         from swarmpy.worker.backup.save import data_directory
 
@@ -84,7 +85,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             data = await data_directory(volumes, request.destination)
             await restore_files(repository, from_proto(request.point, BackupPoint), data, self._clock)
         await volumes.date_restored(request.destination, request.repository.volume, request.point.created_at)
-        return pb.NodeBackupsResponse()
+        return pb.RestoredFiles()
 
     async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:
         from swarmpy.worker.backup.commands import run_restore
@@ -105,8 +106,13 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
         await context.send_initial_metadata(())
         async with self._open(request.repository) as repository:
-            points = without_other_swarms(await repository.points(), await repository.records(), reader="")
-            point = select_point(points, "the swarm's state", at=request.at, now=self._clock.now())
+            points, label = await repository.points(), "the swarm's state"
+            if not request.backup:
+                if rivals := rival_backups(points):
+                    raise divergence_error(label, rivals, None, "")
+                counted = (point for point in points if not point.is_rejected)
+                points = without_other_swarms(counted, await repository.records(), reader="")
+            point = select_point(points, label, at=request.at, ref=request.backup, now=self._clock.now())
             async with repository.read_stream(point) as state:
                 while chunk := await state.read(CHUNK_BYTES):
                     await context.write(pb.StateChunk(data=chunk))

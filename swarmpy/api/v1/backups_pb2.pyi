@@ -88,6 +88,7 @@ class RepositoryAccess(_message.Message):
     CREDENTIALS_FIELD_NUMBER: _builtins.int
     VOLUME_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
+    STAMP_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """of the target"""
     volume: _builtins.str
@@ -95,6 +96,10 @@ class RepositoryAccess(_message.Message):
     password: _builtins.str
     @_builtins.property
     def credentials(self) -> Global___TargetCredentials: ...
+    @_builtins.property
+    def stamp(self) -> Global___BackupStamp:
+        """for the backup that the call makes"""
+
     def __init__(
         self,
         *,
@@ -102,14 +107,53 @@ class RepositoryAccess(_message.Message):
         credentials: Global___TargetCredentials | None = ...,
         volume: _builtins.str = ...,
         password: _builtins.str = ...,
+        stamp: Global___BackupStamp | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "stamp", b"stamp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "password", b"password", "url", b"url", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "password", b"password", "stamp", b"stamp", "url", b"url", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RepositoryAccess: _TypeAlias = RepositoryAccess  # noqa: Y015
+
+@_typing.final
+class BackupStamp(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    HISTORY_FIELD_NUMBER: _builtins.int
+    PARENT_FIELD_NUMBER: _builtins.int
+    OWNER_FIELD_NUMBER: _builtins.int
+    BASE_FIELD_NUMBER: _builtins.int
+    NUMBER_FIELD_NUMBER: _builtins.int
+    AFTER_FIELD_NUMBER: _builtins.int
+    ELAPSED_S_FIELD_NUMBER: _builtins.int
+    history: _builtins.str
+    parent: _builtins.str
+    owner: _builtins.str
+    base: _builtins.int
+    number: _builtins.int
+    after: _builtins.float
+    """Unix time"""
+    elapsed_s: _builtins.float
+    def __init__(
+        self,
+        *,
+        history: _builtins.str = ...,
+        parent: _builtins.str = ...,
+        owner: _builtins.str = ...,
+        base: _builtins.int = ...,
+        number: _builtins.int = ...,
+        after: _builtins.float = ...,
+        elapsed_s: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["after", b"after", "base", b"base", "elapsed_s", b"elapsed_s", "history", b"history", "number", b"number", "owner", b"owner", "parent", b"parent"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupStamp: _TypeAlias = BackupStamp  # noqa: Y015
 
 @_typing.final
 class BackupTarget(_message.Message):
@@ -179,6 +223,8 @@ class BackupPoint(_message.Message):
     RUN_FIELD_NUMBER: _builtins.int
     SHRUNK_FROM_BYTES_FIELD_NUMBER: _builtins.int
     HOSTNAME_FIELD_NUMBER: _builtins.int
+    STAMP_FIELD_NUMBER: _builtins.int
+    IS_REJECTED_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     created_at: _builtins.float
     """Unix time"""
@@ -188,6 +234,9 @@ class BackupPoint(_message.Message):
     run: _builtins.str
     shrunk_from_bytes: _builtins.int
     hostname: _builtins.str
+    is_rejected: _builtins.bool
+    @_builtins.property
+    def stamp(self) -> Global___BackupStamp: ...
     def __init__(
         self,
         *,
@@ -199,10 +248,12 @@ class BackupPoint(_message.Message):
         run: _builtins.str = ...,
         shrunk_from_bytes: _builtins.int = ...,
         hostname: _builtins.str = ...,
+        stamp: Global___BackupStamp | None = ...,
+        is_rejected: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["stamp", b"stamp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "hostname", b"hostname", "id", b"id", "is_stream", b"is_stream", "node", b"node", "run", b"run", "shrunk_from_bytes", b"shrunk_from_bytes", "size_bytes", b"size_bytes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "hostname", b"hostname", "id", b"id", "is_rejected", b"is_rejected", "is_stream", b"is_stream", "node", b"node", "run", b"run", "shrunk_from_bytes", b"shrunk_from_bytes", "size_bytes", b"size_bytes", "stamp", b"stamp"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -218,12 +269,16 @@ class SavedBackup(_message.Message):
     IS_FIRST_FIELD_NUMBER: _builtins.int
     PAUSE_S_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    HAS_DIVERGED_FIELD_NUMBER: _builtins.int
+    IS_OVERTAKEN_FIELD_NUMBER: _builtins.int
     retention_error: _builtins.str
     image_error: _builtins.str
     is_first: _builtins.bool
     pause_s: _builtins.float
     left_out: _builtins.str
     """why nothing was saved"""
+    has_diverged: _builtins.bool
+    is_overtaken: _builtins.bool
     @_builtins.property
     def point(self) -> Global___BackupPoint: ...
     def __init__(
@@ -235,10 +290,12 @@ class SavedBackup(_message.Message):
         is_first: _builtins.bool = ...,
         pause_s: _builtins.float = ...,
         left_out: _builtins.str = ...,
+        has_diverged: _builtins.bool = ...,
+        is_overtaken: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["image_error", b"image_error", "is_first", b"is_first", "left_out", b"left_out", "pause_s", b"pause_s", "point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_diverged", b"has_diverged", "image_error", b"image_error", "is_first", b"is_first", "is_overtaken", b"is_overtaken", "left_out", b"left_out", "pause_s", b"pause_s", "point", b"point", "retention_error", b"retention_error"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -383,6 +440,8 @@ class BackupStatus(_message.Message):
     LABELS_FIELD_NUMBER: _builtins.int
     IMAGE_ERROR_FIELD_NUMBER: _builtins.int
     TRIAL_PART_FIELD_NUMBER: _builtins.int
+    STAMP_FIELD_NUMBER: _builtins.int
+    HAS_DIVERGED_FIELD_NUMBER: _builtins.int
     GUARD_FIELD_NUMBER: _builtins.int
     SOURCE_FIELD_NUMBER: _builtins.int
     IS_COPY_FIELD_NUMBER: _builtins.int
@@ -404,6 +463,7 @@ class BackupStatus(_message.Message):
     problem: _builtins.str
     image_error: _builtins.str
     trial_part: _builtins.int
+    has_diverged: _builtins.bool
     source: _builtins.str
     """the volume or path, if `volume` only names its backups"""
     is_copy: _builtins.bool
@@ -418,6 +478,8 @@ class BackupStatus(_message.Message):
     def latest(self) -> Global___BackupPoint: ...
     @_builtins.property
     def labels(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]: ...
+    @_builtins.property
+    def stamp(self) -> Global___BackupStamp: ...
     @_builtins.property
     def guard(self) -> Global___BackupGuard: ...
     def __init__(
@@ -441,15 +503,17 @@ class BackupStatus(_message.Message):
         labels: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         image_error: _builtins.str = ...,
         trial_part: _builtins.int = ...,
+        stamp: Global___BackupStamp | None = ...,
+        has_diverged: _builtins.bool = ...,
         guard: Global___BackupGuard | None = ...,
         source: _builtins.str = ...,
         is_copy: _builtins.bool = ...,
         pause_s: _builtins.float = ...,
         left_out: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "trial", b"trial"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "stamp", b"stamp", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "id", b"id", "image_error", b"image_error", "is_copy", b"is_copy", "labels", b"labels", "latest", b"latest", "left_out", b"left_out", "node", b"node", "overdue_at", b"overdue_at", "pause_s", b"pause_s", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "source", b"source", "stack", b"stack", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "has_diverged", b"has_diverged", "id", b"id", "image_error", b"image_error", "is_copy", b"is_copy", "labels", b"labels", "latest", b"latest", "left_out", b"left_out", "node", b"node", "overdue_at", b"overdue_at", "pause_s", b"pause_s", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "source", b"source", "stack", b"stack", "stamp", b"stamp", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -765,6 +829,114 @@ class ListPointsResponse(_message.Message):
 Global___ListPointsResponse: _TypeAlias = ListPointsResponse  # noqa: Y015
 
 @_typing.final
+class ReadBackupRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    AT_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    IS_DOWNLOAD_FIELD_NUMBER: _builtins.int
+    IS_RECURSIVE_FIELD_NUMBER: _builtins.int
+    volume: _builtins.str
+    target: _builtins.str
+    """empty: the volume's, or else the oldest"""
+    at: _builtins.float
+    """Unix time; 0: the latest backup"""
+    backup: _builtins.str
+    """a prefix of its id"""
+    path: _builtins.str
+    """relative to the volume's root; empty: the root, or the dump"""
+    is_download: _builtins.bool
+    is_recursive: _builtins.bool
+    """for a listing"""
+    def __init__(
+        self,
+        *,
+        volume: _builtins.str = ...,
+        target: _builtins.str = ...,
+        at: _builtins.float = ...,
+        backup: _builtins.str = ...,
+        path: _builtins.str = ...,
+        is_download: _builtins.bool = ...,
+        is_recursive: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "is_download", b"is_download", "is_recursive", b"is_recursive", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadBackupRequest: _TypeAlias = ReadBackupRequest  # noqa: Y015
+
+@_typing.final
+class ReadBackupResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    POINT_FIELD_NUMBER: _builtins.int
+    FILES_FIELD_NUMBER: _builtins.int
+    DATA_FIELD_NUMBER: _builtins.int
+    data: _builtins.bytes
+    """of a file or a dump, or of a tar archive of a directory"""
+    @_builtins.property
+    def point(self) -> Global___BackupPoint: ...
+    @_builtins.property
+    def files(self) -> _containers.RepeatedCompositeFieldContainer[Global___BackupFile]: ...
+    def __init__(
+        self,
+        *,
+        point: Global___BackupPoint | None = ...,
+        files: _abc.Iterable[Global___BackupFile] | None = ...,
+        data: _builtins.bytes = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data", b"data", "files", b"files", "point", b"point"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___ReadBackupResponse: _TypeAlias = ReadBackupResponse  # noqa: Y015
+
+@_typing.final
+class BackupFile(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    TYPE_FIELD_NUMBER: _builtins.int
+    SIZE_BYTES_FIELD_NUMBER: _builtins.int
+    PERMISSIONS_FIELD_NUMBER: _builtins.int
+    UID_FIELD_NUMBER: _builtins.int
+    GID_FIELD_NUMBER: _builtins.int
+    MODIFIED_AT_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    type: _builtins.str
+    size_bytes: _builtins.int
+    permissions: _builtins.str
+    uid: _builtins.int
+    gid: _builtins.int
+    modified_at: _builtins.float
+    """Unix time"""
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        type: _builtins.str = ...,
+        size_bytes: _builtins.int = ...,
+        permissions: _builtins.str = ...,
+        uid: _builtins.int = ...,
+        gid: _builtins.int = ...,
+        modified_at: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["gid", b"gid", "modified_at", b"modified_at", "path", b"path", "permissions", b"permissions", "size_bytes", b"size_bytes", "type", b"type", "uid", b"uid"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___BackupFile: _TypeAlias = BackupFile  # noqa: Y015
+
+@_typing.final
 class RunBackupsRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -978,15 +1150,23 @@ class RestoreFilesRequest(_message.Message):
     DESTINATION_FIELD_NUMBER: _builtins.int
     DIRECTORY_FIELD_NUMBER: _builtins.int
     TRANSFER_ID_FIELD_NUMBER: _builtins.int
+    PATH_RESTORE_FIELD_NUMBER: _builtins.int
+    ASIDE_FIELD_NUMBER: _builtins.int
     destination: _builtins.str
     """an empty volume"""
     directory: _builtins.str
     """restore beside this path of the node instead, for the swap of `transfer_id`"""
     transfer_id: _builtins.str
+    aside: _builtins.str
+    """with `path_restore`: the name of a new volume for the replaced files"""
     @_builtins.property
     def repository(self) -> Global___RepositoryAccess: ...
     @_builtins.property
     def point(self) -> Global___BackupPoint: ...
+    @_builtins.property
+    def path_restore(self) -> Global___PathRestore:
+        """in place of `destination`, so that a node that does not know it restores nothing"""
+
     def __init__(
         self,
         *,
@@ -995,14 +1175,73 @@ class RestoreFilesRequest(_message.Message):
         destination: _builtins.str = ...,
         directory: _builtins.str = ...,
         transfer_id: _builtins.str = ...,
+        path_restore: Global___PathRestore | None = ...,
+        aside: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point", "repository", b"repository"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["path_restore", b"path_restore", "point", b"point", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["destination", b"destination", "directory", b"directory", "point", b"point", "repository", b"repository", "transfer_id", b"transfer_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["aside", b"aside", "destination", b"destination", "directory", b"directory", "path_restore", b"path_restore", "point", b"point", "repository", b"repository", "transfer_id", b"transfer_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___RestoreFilesRequest: _TypeAlias = RestoreFilesRequest  # noqa: Y015
+
+@_typing.final
+class PathRestore(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    VOLUME_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    REPLACE_FIELD_NUMBER: _builtins.int
+    volume: _builtins.str
+    path: _builtins.str
+    """relative to the volume's root"""
+    replace: _builtins.bool
+    def __init__(
+        self,
+        *,
+        volume: _builtins.str = ...,
+        path: _builtins.str = ...,
+        replace: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "replace", b"replace", "volume", b"volume"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PathRestore: _TypeAlias = PathRestore  # noqa: Y015
+
+@_typing.final
+class RestoredFiles(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    RESTORED_FIELD_NUMBER: _builtins.int
+    REPLACED_FIELD_NUMBER: _builtins.int
+    UNCHANGED_FIELD_NUMBER: _builtins.int
+    SKIPPED_FIELD_NUMBER: _builtins.int
+    FIRST_SKIPPED_FIELD_NUMBER: _builtins.int
+    restored: _builtins.int
+    replaced: _builtins.int
+    unchanged: _builtins.int
+    skipped: _builtins.int
+    first_skipped: _builtins.str
+    def __init__(
+        self,
+        *,
+        restored: _builtins.int = ...,
+        replaced: _builtins.int = ...,
+        unchanged: _builtins.int = ...,
+        skipped: _builtins.int = ...,
+        first_skipped: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["first_skipped", b"first_skipped", "replaced", b"replaced", "restored", b"restored", "skipped", b"skipped", "unchanged", b"unchanged"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoredFiles: _TypeAlias = RestoredFiles  # noqa: Y015
 
 @_typing.final
 class LoadDumpRequest(_message.Message):
@@ -1041,8 +1280,11 @@ class FetchStateRequest(_message.Message):
 
     REPOSITORY_FIELD_NUMBER: _builtins.int
     AT_FIELD_NUMBER: _builtins.int
+    BACKUP_FIELD_NUMBER: _builtins.int
     at: _builtins.float
     """Unix time; 0: the latest"""
+    backup: _builtins.str
+    """a prefix of its id"""
     @_builtins.property
     def repository(self) -> Global___RepositoryAccess: ...
     def __init__(
@@ -1050,10 +1292,11 @@ class FetchStateRequest(_message.Message):
         *,
         repository: Global___RepositoryAccess | None = ...,
         at: _builtins.float = ...,
+        backup: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "repository", b"repository"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "repository", b"repository"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

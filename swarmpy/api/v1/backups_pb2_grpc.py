@@ -65,6 +65,11 @@ class BackupsStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ListPointsRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ListPointsResponse.FromString,
                 _registered_method=True)
+        self.ReadBackup = channel.unary_stream(
+                '/swarmpy.api.v1.Backups/ReadBackup',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.FromString,
+                _registered_method=True)
         self.RunBackups = channel.unary_unary(
                 '/swarmpy.api.v1.Backups/RunBackups',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.RunBackupsRequest.SerializeToString,
@@ -125,6 +130,13 @@ class BackupsServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def ReadBackup(self, request, context):
+        """Lists or downloads files of one backup. The first response names the backup.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def RunBackups(self, request, context):
         """Requests a run, and returns the statuses whose `served` must reach their `requested`.
         """
@@ -133,7 +145,7 @@ class BackupsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def AcceptVolume(self, request, context):
-        """Accepts a volume's present data as the continuation of its backups, despite its size or its stack.
+        """Accepts a volume's present data as the continuation of its backups, despite its size, its stack or a clone.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -178,6 +190,11 @@ def add_BackupsServicer_to_server(servicer, server):
                     servicer.ListPoints,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ListPointsRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ListPointsResponse.SerializeToString,
+            ),
+            'ReadBackup': grpc.unary_stream_rpc_method_handler(
+                    servicer.ReadBackup,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.SerializeToString,
             ),
             'RunBackups': grpc.unary_unary_rpc_method_handler(
                     servicer.RunBackups,
@@ -369,6 +386,33 @@ class Backups:
             _registered_method=True)
 
     @staticmethod
+    def ReadBackup(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_stream(
+            request,
+            target,
+            '/swarmpy.api.v1.Backups/ReadBackup',
+            swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
     def RunBackups(request,
             target,
             options=(),
@@ -473,7 +517,7 @@ class NodeBackupsStub:
         self.RestoreFiles = channel.unary_unary(
                 '/swarmpy.api.v1.NodeBackups/RestoreFiles',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoreFilesRequest.SerializeToString,
-                response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.NodeBackupsResponse.FromString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoredFiles.FromString,
                 _registered_method=True)
         self.LoadDump = channel.unary_unary(
                 '/swarmpy.api.v1.NodeBackups/LoadDump',
@@ -538,7 +582,7 @@ def add_NodeBackupsServicer_to_server(servicer, server):
             'RestoreFiles': grpc.unary_unary_rpc_method_handler(
                     servicer.RestoreFiles,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoreFilesRequest.FromString,
-                    response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.NodeBackupsResponse.SerializeToString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoredFiles.SerializeToString,
             ),
             'LoadDump': grpc.unary_unary_rpc_method_handler(
                     servicer.LoadDump,
@@ -632,7 +676,7 @@ class NodeBackups:
             target,
             '/swarmpy.api.v1.NodeBackups/RestoreFiles',
             swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoreFilesRequest.SerializeToString,
-            swarmpy_dot_api_dot_v1_dot_backups__pb2.NodeBackupsResponse.FromString,
+            swarmpy_dot_api_dot_v1_dot_backups__pb2.RestoredFiles.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,10 +42,12 @@ class BackupsStub:
     """Returns the stored statuses, and an empty one for each other volume or directory that a service has written to."""
     ListPoints: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]
     """Reads the list of a volume's backups from its target."""
+    ReadBackup: _grpc.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]
+    """Lists or downloads files of one backup. The first response names the backup."""
     RunBackups: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
     AcceptVolume: _grpc.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]
-    """Accepts a volume's present data as the continuation of its backups, despite its size or its stack."""
+    """Accepts a volume's present data as the continuation of its backups, despite its size, its stack or a clone."""
     DeleteBackups: _grpc.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]
     """Deletes all backups of a volume that is no longer backed up."""
 
@@ -63,10 +65,12 @@ class BackupsAsyncStub(BackupsStub):
     """Returns the stored statuses, and an empty one for each other volume or directory that a service has written to."""
     ListPoints: _aio.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]  # type: ignore[assignment]
     """Reads the list of a volume's backups from its target."""
+    ReadBackup: _aio.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]  # type: ignore[assignment]
+    """Lists or downloads files of one backup. The first response names the backup."""
     RunBackups: _aio.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]  # type: ignore[assignment]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
     AcceptVolume: _aio.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]  # type: ignore[assignment]
-    """Accepts a volume's present data as the continuation of its backups, despite its size or its stack."""
+    """Accepts a volume's present data as the continuation of its backups, despite its size, its stack or a clone."""
     DeleteBackups: _aio.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]  # type: ignore[assignment]
     """Deletes all backups of a volume that is no longer backed up."""
 
@@ -119,6 +123,14 @@ class BackupsServicer(metaclass=_abc_1.ABCMeta):
         """Reads the list of a volume's backups from its target."""
 
     @_abc_1.abstractmethod
+    def ReadBackup(
+        self,
+        request: _backups_pb2.ReadBackupRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_abc.Iterator[_backups_pb2.ReadBackupResponse], _abc.AsyncIterator[_backups_pb2.ReadBackupResponse]]:
+        """Lists or downloads files of one backup. The first response names the backup."""
+
+    @_abc_1.abstractmethod
     def RunBackups(
         self,
         request: _backups_pb2.RunBackupsRequest,
@@ -132,7 +144,7 @@ class BackupsServicer(metaclass=_abc_1.ABCMeta):
         request: _backups_pb2.VolumeBackupsRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_backups_pb2.BackupsResponse, _abc.Awaitable[_backups_pb2.BackupsResponse]]:
-        """Accepts a volume's present data as the continuation of its backups, despite its size or its stack."""
+        """Accepts a volume's present data as the continuation of its backups, despite its size, its stack or a clone."""
 
     @_abc_1.abstractmethod
     def DeleteBackups(
@@ -153,7 +165,7 @@ class NodeBackupsStub:
     def __new__(cls, channel: _aio.Channel) -> NodeBackupsAsyncStub: ...
     SaveVolumes: _grpc.UnaryUnaryMultiCallable[_backups_pb2.SaveVolumesRequest, _backups_pb2.SaveVolumesResponse]
     VerifyBackup: _grpc.UnaryUnaryMultiCallable[_backups_pb2.VerifyBackupRequest, _backups_pb2.NodeBackupsResponse]
-    RestoreFiles: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreFilesRequest, _backups_pb2.NodeBackupsResponse]
+    RestoreFiles: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RestoreFilesRequest, _backups_pb2.RestoredFiles]
     LoadDump: _grpc.UnaryUnaryMultiCallable[_backups_pb2.LoadDumpRequest, _backups_pb2.NodeBackupsResponse]
     FetchState: _grpc.UnaryStreamMultiCallable[_backups_pb2.FetchStateRequest, _backups_pb2.StateChunk]
     """Returns a snapshot file of the swarm's state. Only for the node's own admin, in a swarm or not."""
@@ -165,7 +177,7 @@ class NodeBackupsAsyncStub(NodeBackupsStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     SaveVolumes: _aio.UnaryUnaryMultiCallable[_backups_pb2.SaveVolumesRequest, _backups_pb2.SaveVolumesResponse]  # type: ignore[assignment]
     VerifyBackup: _aio.UnaryUnaryMultiCallable[_backups_pb2.VerifyBackupRequest, _backups_pb2.NodeBackupsResponse]  # type: ignore[assignment]
-    RestoreFiles: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreFilesRequest, _backups_pb2.NodeBackupsResponse]  # type: ignore[assignment]
+    RestoreFiles: _aio.UnaryUnaryMultiCallable[_backups_pb2.RestoreFilesRequest, _backups_pb2.RestoredFiles]  # type: ignore[assignment]
     LoadDump: _aio.UnaryUnaryMultiCallable[_backups_pb2.LoadDumpRequest, _backups_pb2.NodeBackupsResponse]  # type: ignore[assignment]
     FetchState: _aio.UnaryStreamMultiCallable[_backups_pb2.FetchStateRequest, _backups_pb2.StateChunk]  # type: ignore[assignment]
     """Returns a snapshot file of the swarm's state. Only for the node's own admin, in a swarm or not."""
@@ -192,7 +204,7 @@ class NodeBackupsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _backups_pb2.RestoreFilesRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_backups_pb2.NodeBackupsResponse, _abc.Awaitable[_backups_pb2.NodeBackupsResponse]]: ...
+    ) -> _typing.Union[_backups_pb2.RestoredFiles, _abc.Awaitable[_backups_pb2.RestoredFiles]]: ...
 
     @_abc_1.abstractmethod
     def LoadDump(

@@ -7,6 +7,7 @@ from collections import abc as _abc
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
 from google.protobuf.internal import containers as _containers
+from swarmpy.api.v1 import backups_pb2 as _backups_pb2
 from swarmpy.api.v1 import deploys_pb2 as _deploys_pb2
 from swarmpy.api.v1 import transfers_pb2 as _transfers_pb2
 import builtins as _builtins
@@ -31,6 +32,7 @@ class RestoreVolumesRequest(_message.Message):
     NODE_FIELD_NUMBER: _builtins.int
     NEW_NAME_FIELD_NUMBER: _builtins.int
     TARGET_FIELD_NUMBER: _builtins.int
+    PATH_RESTORE_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     at: _builtins.float
     """Unix time; 0: the latest backup"""
@@ -44,6 +46,10 @@ class RestoreVolumesRequest(_message.Message):
     """empty: the volume's, or else the oldest"""
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def path_restore(self) -> _backups_pb2.PathRestore:
+        """In place of `volumes`, so that a manager that does not know it restores nothing. The call lasts as long as the work."""
+
     def __init__(
         self,
         *,
@@ -54,10 +60,11 @@ class RestoreVolumesRequest(_message.Message):
         node: _builtins.str = ...,
         new_name: _builtins.str = ...,
         target: _builtins.str = ...,
+        path_restore: _backups_pb2.PathRestore | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["path_restore", b"path_restore"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "new_name", b"new_name", "node", b"node", "request_id", b"request_id", "target", b"target", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "new_name", b"new_name", "node", b"node", "path_restore", b"path_restore", "request_id", b"request_id", "target", b"target", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

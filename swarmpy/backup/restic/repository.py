@@ -33,16 +33,20 @@ from swarmpy.backup.restic.snapshots import (
     Summary,
     Tag,
     abandoned,
+    backup_points,
     complete_backups,
     expired,
     hostname_tags,
     owner_records,
+    record_tags,
+    stamp_tags,
     tagged,
 )
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.host_programs import MIN_VERSIONS
 from swarmpy.model.storage.backup import TRIAL_PARTS, BackupPoint, SavedBackup
-from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk
+from swarmpy.model.storage.backup_history import OwnerRecord
+from swarmpy.model.storage.backup_order import saved_backup
 from swarmpy.model.storage.backup_target import (
     DIRECTORY,
     REST,
@@ -88,8 +92,7 @@ async def open_repository(
     Args:
         node: the node name that restic records as the host of each backup.
         run_id: shared by the volumes that are saved together; by default a new one.
-        clock_error_s: how far this node's clock is ahead. Backup times are corrected by it, because a backup dated in
-            the future would still count as the latest after newer backups.
+        clock_error_s: how far this node's clock is ahead. Backup times are corrected by it, to the leader's time.
     """
     check_credentials(access.url, access.credentials)
     program, work_dir = await find_restic(os.environ), state_dir / WORK_DIRECTORY
@@ -141,7 +144,7 @@ class Repository:
 
         Wait up to a minute for restic's repository lock, which the former owner may hold for a check or prune.
         """
-        tags = (Tag.RECORD, f"number={record.number}", f"owner={record.owner}", f"accepted={record.accepted}")
+        tags = record_tags(record)
         await self._query(*self._backup_options(*tags), "--retry-lock=1m", "--stdin-from-command", "--", "echo")
 
     async def delete_backups(self) -> None:
@@ -241,7 +244,7 @@ class Repository:
             raise precondition(
                 f"{self._command.location} does not list the backup that was just saved: check its server"
             )
-        saved = SavedBackup(point=point, is_first=len(points) == 1)
+        saved = saved_backup(point, points)
         if self._lock_error:
             return replace(saved, retention_error=self._lock_error)
         ids = expired(snapshots, point, keep_s, {point.id for point in points if point.shrunk_from_bytes}, pinned)
@@ -327,14 +330,12 @@ class Repository:
         return bool(ids)
 
     def _points(self, snapshots: Sequence[Snapshot]) -> list[BackupPoint]:
-        points = [snapshot.point for snapshot in complete_backups(snapshots)]
-        accepted = {record.accepted for record in owner_records(snapshots)}
-        return mark_shrunk(points, accepted) if self._access.volume else points
+        return backup_points(snapshots, is_volume=bool(self._access.volume))
 
     def _backup_options(self, *tags: str) -> tuple[str, ...]:
         # `--group-by=paths` makes the directory's previous snapshot the base for detecting changes, even if the node
         # has been renamed.
-        tag_list = ",".join((*tags, self._run_tag))
+        tag_list = ",".join((*tags, self._run_tag, *(stamp_tags(self._access.stamp) if Tag.BACKUP in tags else ())))
         options = ("backup", "--no-scan", "--group-by=paths", f"--host={self._node}", f"--tag={tag_list}")
         # Omit `--time` if the clock is right, because that flag has only whole seconds.
         if abs(self._clock_error_s) <= _MAX_CLOCK_ERROR_S:

@@ -17,6 +17,8 @@ The swarm's repository also has `bundle` snapshots, with the blobs of swarm imag
 digests, and a name. Each backup that needs the bundle has that name as a tag, and the bundle expires with the last one.
 
 A `record` snapshot is an `OwnerRecord`, with the fields as its tags. It never expires.
+
+A backup's `stamp=` tag has the fields of its `BackupStamp`, separated by colons.
 """
 
 from __future__ import annotations
@@ -28,9 +30,14 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+import msgspec
+from msgspec.structs import astuple
+
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup import BackupPoint
-from swarmpy.model.storage.backup_history import OwnerRecord
+from swarmpy.model.storage.backup_history import OwnerRecord, marked
+from swarmpy.model.storage.backup_order import age_s, is_overtaken, position, rival_backups
+from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.util.units import is_whole_number
 
 MIN_KEPT: Final = 3
@@ -39,6 +46,8 @@ RUN_TAG_PREFIX: Final = "run-"
 BUNDLE_TAG_PREFIX: Final = "bundle-"
 DIGEST_TAG_PREFIX: Final = "sha256:"
 _HOSTNAME_TAG: Final = re.compile("hostname=([0-9a-f]{12})")
+_STAMP_TAG: Final = re.compile(r"stamp=(\w+):(\w*):([\w.-]*):(\d{1,18}):(\d{1,18}):(\d+\.\d+):(\d+\.\d+)", re.ASCII)
+_CUT_TAG: Final = re.compile(r"cut=(\w+):(\d{1,18})", re.ASCII)
 
 
 class Tag(enum.StrEnum):
@@ -84,6 +93,7 @@ class Snapshot(Model, frozen=True):
             node=self.hostname,
             run=self.run,
             hostname=next((match[1] for match in map(_HOSTNAME_TAG.fullmatch, self.tags) if match), ""),
+            stamp=next((_stamp(match) for match in map(_STAMP_TAG.fullmatch, self.tags) if match), None),
         )
 
     @property
@@ -101,9 +111,29 @@ def hostname_tags(hostname: str) -> tuple[str, ...]:
     return (f"hostname={hostname}",) if hostname else ()
 
 
+def stamp_tags(stamp: BackupStamp | None) -> tuple[str, ...]:
+    if stamp is None:
+        return ()
+    return (
+        "stamp=" + ":".join(f"{value:.6f}" if isinstance(value, float) else str(value) for value in astuple(stamp)),
+    )
+
+
+def _stamp(match: re.Match[str]) -> BackupStamp:
+    return msgspec.convert(
+        dict(zip(BackupStamp.__struct_fields__, match.groups(), strict=True)), BackupStamp, strict=False
+    )
+
+
+def record_tags(record: OwnerRecord) -> tuple[str, ...]:
+    cuts = (f"cut={history}:{number}" for history, number in record.cuts.items())
+    return Tag.RECORD, f"number={record.number}", f"owner={record.owner}", f"accepted={record.accepted}", *cuts
+
+
 def tagged(snapshots: Sequence[Snapshot], tag: Tag) -> list[Snapshot]:
-    """Return the snapshots with a tag, oldest first."""
-    return sorted((snapshot for snapshot in snapshots if tag in snapshot.tags), key=lambda snapshot: snapshot.time)
+    """Return the snapshots with a tag, in the order in which they were made."""
+    found = (snapshot for snapshot in snapshots if tag in snapshot.tags)
+    return sorted(found, key=lambda snapshot: position(snapshot.point))
 
 
 def complete_backups(snapshots: Sequence[Snapshot]) -> list[Snapshot]:
@@ -123,10 +153,16 @@ def owner_records(snapshots: Sequence[Snapshot]) -> list[OwnerRecord]:
         fields = dict(tag.partition("=")[::2] for tag in snapshot.tags)
         if Tag.RECORD in fields and is_whole_number(number := fields.get("number", "")):
             owner, accepted = fields.get("owner", ""), fields.get("accepted", "")
-            records.append(
-                OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=snapshot.point.created_at)
-            )
+            cuts = {match[1]: int(match[2]) for match in map(_CUT_TAG.fullmatch, snapshot.tags) if match}
+            at = snapshot.point.created_at
+            records.append(OwnerRecord(number=int(number), owner=owner, accepted=accepted, created_at=at, cuts=cuts))
     return sorted(records, key=lambda record: (record.number, record.created_at))
+
+
+def backup_points(snapshots: Sequence[Snapshot], *, is_volume: bool) -> list[BackupPoint]:
+    """Return a repository's backups, in the order in which they were made."""
+    points = (snapshot.point for snapshot in complete_backups(snapshots))
+    return marked(points, owner_records(snapshots), is_volume=is_volume)
 
 
 def expired(
@@ -140,7 +176,8 @@ def expired(
 
     Ages count from the latest backup, so no backup expires while new backups fail or have stopped. None expires either
     if the latest backup has shrunk, that is, become suspiciously small. The newest few backups are always kept;
-    otherwise the first backup after a long outage would delete all the others.
+    otherwise the first backup after a long outage would delete all the others. Nothing expires while a
+    clone makes backups too. `backup_order.py` has that rule, and the age that a wrong clock does not affect.
 
     A backup that no confirmation snapshot marks as complete is still kept for `keep_s`, since a user may have deleted
     the confirmation.
@@ -150,19 +187,23 @@ def expired(
             because without that backup it would look like a good one.
         pinned: the ids of the backups that are kept at any age.
     """
-    if not keep_s:
+    points = backup_points(snapshots, is_volume=False)
+    if not keep_s or rival_backups(points, latest.stamp) or is_overtaken(points, latest):
         return []
-    groups: list[list[Snapshot]] = []
-    for snapshot in complete_backups(snapshots):
-        if not groups or snapshot.id not in shrunk:
+    groups: list[list[BackupPoint]] = []
+    for point in (point for point in points if not point.is_rejected):
+        if not groups or point.id not in shrunk:
             groups.append([])
-        groups[-1].append(snapshot)
-    backups, kept_since = tagged(snapshots, Tag.BACKUP), latest.created_at - keep_s
-    recent = (group for group in groups if group[-1].time.timestamp() >= kept_since)
-    kept = {snapshot.id for group in (*recent, *groups[-MIN_KEPT:]) for snapshot in group}
+        groups[-1].append(point)
+
+    def is_old(point: BackupPoint) -> bool:
+        return age_s(point, latest) > keep_s
+
+    backups, recent = tagged(snapshots, Tag.BACKUP), (group for group in groups if not is_old(group[-1]))
+    kept = {point.id for group in (*recent, *groups[-MIN_KEPT:]) for point in group}
     kept.update(pinned)
     candidates = () if latest.shrunk_from_bytes else (backup for backup in backups if backup.id not in kept)
-    old = [candidate.id for candidate in candidates if candidate.time.timestamp() < kept_since]
+    old = [candidate.id for candidate in candidates if is_old(candidate.point)]
     deleted = set(old)
     needed = {tag for backup in backups if backup.id not in deleted for tag in (backup.run, *backup.bundle_names)}
     return [

@@ -30,6 +30,7 @@ _VOLUME_FLAGS: Final = (
 FLAGS: Final = (
     *_VOLUME_FLAGS,
     Flag("read-only", "", "Restore a copy for a drill: no outbound access, schedules, backups, alerts or new context"),
+    Flag("backup", "ID", "Use this backup of the swarm's state"),
     RECOVERY_KEY_FLAG,
     *CREDENTIAL_FLAGS,
     *DESTINATION_FLAGS,
@@ -81,7 +82,7 @@ def _restore_state(session: Session, destination: RestoreDestination, url: str, 
     # Only a node can read the backup target, so install the node with default settings first. It is prepared again
     # below, once the swarm's real settings are known.
     destination.prepare(ClusterSpec())
-    chunks = destination.run(lambda client: client.node_backups.fetch_state(access, at))
+    chunks = destination.run(lambda client: client.node_backups.fetch_state(access, at, flags.text("backup") or ""))
     with SnapshotFile(Path("the backup"), b"".join(chunks)) as snapshot:
         destination.prepare(snapshot.header.cluster.spec)
 

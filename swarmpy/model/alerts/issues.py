@@ -78,6 +78,7 @@ class Condition(enum.StrEnum):
     BACKUP_FAILED = "backup_failed"
     BACKUP_MISSING = "backup_missing"
     BACKUP_OVERDUE = "backup_overdue"
+    BACKUP_DIVERGED = "backup_diverged"
     BACKUP_SHRUNK = "backup_shrunk"
     BACKUP_UNVERIFIED = "backup_unverified"
     IMAGE_COPIES_MISSING = "image_copies_missing"

@@ -1,14 +1,14 @@
 """Backups: the points in time that can be restored, and the stored status of each volume's backups."""
 
 import enum
-import math
 from collections.abc import Mapping, Sequence
-from datetime import UTC, datetime
 from typing import Final
 
-from swarmpy.errors import not_found
+from msgspec.structs import replace
+
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup_guard import BackupGuard
+from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.util.units import human_bytes
 
@@ -20,7 +20,7 @@ Each weekly trial downloads one part, which adds up to a third of the repository
 """
 MAX_UNNAMED_BYTES: Final = 10 * 1024**3
 """A directory that is larger at its first backup is saved only if the policy's `include` names it."""
-_MAX_CLOCK_LEAD_S: Final = 86400.0
+_MAX_CLOCK_LEAD_S: Final = 300.0
 
 
 class BackupPoint(Model, frozen=True):
@@ -34,6 +34,8 @@ class BackupPoint(Model, frozen=True):
         run: identifies the backup run. It is the same for all volumes that were saved together.
         shrunk_from_bytes: if this backup is suddenly empty or tiny, the size of the last normal backup.
         hostname: the persistent hostname of the replica that used the volume, if it is known.
+        stamp: its position among the other backups; None if release 0.8.0 or an earlier one made it.
+        is_rejected: a clone made it, and an admin has chosen the other history.
     """
 
     id: str
@@ -44,6 +46,8 @@ class BackupPoint(Model, frozen=True):
     run: str = ""
     shrunk_from_bytes: int = 0
     hostname: str = ""
+    stamp: BackupStamp | None = None
+    is_rejected: bool = False
 
     @property
     def short_id(self) -> str:
@@ -54,30 +58,9 @@ class BackupPoint(Model, frozen=True):
         """Return whether the backup began no later than the Unix time `at`, in whole seconds. True if `at` is 0."""
         return not at or int(self.created_at) <= at
 
-
-def select_point(
-    points: Sequence[BackupPoint], label: str, *, at: float = 0.0, ref: str = "", now: float = math.inf
-) -> BackupPoint:
-    """Return the newest matching backup in `points`, which are sorted oldest first. Raises NOT_FOUND, naming `label`.
-
-    Args:
-        at: skip backups that began after the second of this Unix time, if it is not 0.
-        ref: skip backups whose id does not start with this.
-        now: the current Unix time. Backups that a wrong clock has dated well after it are used only if no other backup
-            matches.
-    """
-    matching = [point for point in points if point.id.startswith(ref) and point.began_by(at)]
-    if matching:
-        return ([point for point in matching if point.created_at <= now + _MAX_CLOCK_LEAD_S] or matching)[-1]
-    if not points:
-        raise not_found(f"there is no backup of {label}: see `swarmpy backup ls`")
-    if ref:
-        raise not_found(f"there is no backup {ref} of {label}: see `swarmpy backup ls VOLUME`")
-    oldest = datetime.fromtimestamp(points[0].created_at, UTC)
-    raise not_found(
-        f"there is no backup of {label} from the requested time or earlier: "
-        f"the oldest is from {oldest:%Y-%m-%dT%H:%M:%SZ}"
-    )
+    def is_dated_after(self, now: float) -> bool:
+        """Return whether the backup's date is so far in the future that a clock is or was wrong."""
+        return self.created_at > now + _MAX_CLOCK_LEAD_S
 
 
 def saved_together(chosen: Sequence[BackupPoint], points: Sequence[Sequence[BackupPoint]]) -> Sequence[BackupPoint]:
@@ -139,6 +122,8 @@ class SavedBackup(Model, frozen=True):
         is_first: the repository has no other backup.
         pause_s: how long the tasks were paused.
         left_out: the `Omission` for which the node has saved nothing; `point` is then empty.
+        has_diverged: the repository has histories that grew side by side.
+        is_overtaken: it has backups that the swarm did not know of, and this one does not sort after them.
     """
 
     point: BackupPoint
@@ -147,6 +132,8 @@ class SavedBackup(Model, frozen=True):
     is_first: bool = False
     pause_s: float = 0.0
     left_out: str = ""
+    has_diverged: bool = False
+    is_overtaken: bool = False
 
 
 class RestoredBackup(Model, frozen=True):
@@ -238,6 +225,7 @@ class BackupState(enum.StrEnum):
     OK = "ok"
     FAILED = "failed"
     OVERDUE = "overdue"
+    DIVERGED = "two histories"
     SHRUNK = "shrunk"
     IMAGES_MISSING = "images missing"
     TRIAL_FAILED = "trial restore failed"
@@ -262,6 +250,8 @@ class BackupStatus(Model, frozen=True):
         is_copy: other nodes have their own copies of the source, with separate backups.
         pause_s: how long the last backup paused the tasks.
         left_out: the `Omission` for which the data is not saved; empty if it is.
+        stamp: (feature level 13) the last stamp that was given to a backup.
+        has_diverged: (feature level 13) the repository has histories that grew side by side, and no admin has chosen.
         guard: (feature level 13) written only through `manager/backups/guard.py`, also in the API's transactions.
     """
 
@@ -283,6 +273,8 @@ class BackupStatus(Model, frozen=True):
     labels: dict[str, str] = {}
     image_error: str = ""
     trial_part: int = 0
+    stamp: BackupStamp | None = None
+    has_diverged: bool = False
     guard: BackupGuard | None = None
     source: str = ""
     is_copy: bool = False
@@ -307,8 +299,21 @@ class BackupStatus(Model, frozen=True):
     @property
     def error(self) -> str:
         """The most serious error that this status records; empty if there is none."""
-        errors = (self.problem, self.backup.error, self.shrinkage, self.image_error, self.trial.error)
+        errors = (self.divergence, self.problem, self.backup.error, self.shrinkage, self.image_error, self.trial.error)
         return next(filter(None, errors), self.retention_error)
+
+    @property
+    def divergence(self) -> str:
+        return "its backups have two histories, so a clone of this swarm makes some" if self.has_diverged else ""
+
+    @property
+    def has_history(self) -> bool:
+        """Whether the swarm has read the repository since its state was booted, and so knows its next stamp."""
+        return self.stamp is not None and bool(self.stamp.history)
+
+    def without_history(self) -> "BackupStatus":
+        """Return a status for which the repository must be read again. All backups found there count as its own."""
+        return self if self.stamp is None else replace(self, stamp=replace(self.stamp, history=""))
 
     @property
     def shrinkage(self) -> str:
@@ -336,6 +341,7 @@ class BackupStatus(Model, frozen=True):
             return BackupState.NOT_SCHEDULED if self.latest else BackupState.NONE
         conditions = {
             BackupState.RUNNING: self.backup.running_since,
+            BackupState.DIVERGED: self.has_diverged,
             BackupState.FAILED: self.problem or self.backup.error,
             BackupState.OVERDUE: now >= self.overdue_at,
             BackupState.SHRUNK: self.shrinkage,

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup_order import position, with_corrected_dates
 
 _SHRUNK_RATIO: Final = 0.1
 _RECOVERED_RATIO: Final = 0.5
@@ -24,17 +25,38 @@ class OwnerRecord(Model, frozen=True):
     Attributes:
         owner: the `identity` of a swarm, or the name of a stack.
         accepted: the id of a backup whose size an admin has accepted.
+        cuts: set if an admin has chosen between histories. By history, the number of its last backup that counts.
     """
 
     number: int
     owner: str = ""
     accepted: str = ""
     created_at: float = 0.0
+    cuts: dict[str, int] = {}
 
 
 def current_owner(records: Sequence[OwnerRecord]) -> str:
     """Return the owner of a repository, given its records in order; empty if none is recorded."""
     return records[-1].owner if records else ""
+
+
+def current_cuts(records: Sequence[OwnerRecord]) -> dict[str, int]:
+    return next((record.cuts for record in reversed(records) if record.cuts), {})
+
+
+def marked(points: Iterable[BackupPoint], records: Sequence[OwnerRecord], *, is_volume: bool) -> list[BackupPoint]:
+    """Return a repository's backups in the order in which they were made, marked if they are rejected or shrunk."""
+    cuts = current_cuts(records)
+
+    def is_cut(point: BackupPoint) -> bool:
+        return point.stamp is not None and point.stamp.number > cuts.get(point.stamp.history, point.stamp.number)
+
+    ordered = [replace(point, is_rejected=is_cut(point)) for point in sorted(points, key=position)]
+    counted = with_corrected_dates([point for point in ordered if not point.is_rejected])
+    if is_volume:
+        counted = mark_shrunk(counted, {record.accepted for record in records})
+    by_id = {point.id: point for point in counted}
+    return [by_id.get(point.id, point) for point in ordered]
 
 
 def next_record(records: Sequence[OwnerRecord], owner: str, accepted: str = "") -> OwnerRecord:
@@ -49,15 +71,15 @@ def mark_shrunk(points: Iterable[BackupPoint], accepted: Collection[str]) -> lis
         size           26M   27M   1K    5M    20M   3M
         shrunk from                27M   27M
     """
-    marked: list[BackupPoint] = []
+    results: list[BackupPoint] = []
     good: BackupPoint | None = None
     for point in points:
-        ratio = _RECOVERED_RATIO if marked and marked[-1].shrunk_from_bytes else _SHRUNK_RATIO
+        ratio = _RECOVERED_RATIO if results and results[-1].shrunk_from_bytes else _SHRUNK_RATIO
         if good is not None and point.id not in accepted and _is_smaller(point, good, ratio):
-            marked.append(replace(point, shrunk_from_bytes=good.size_bytes))
+            results.append(replace(point, shrunk_from_bytes=good.size_bytes))
         else:
-            marked.append(good := point)
-    return marked
+            results.append(good := point)
+    return results
 
 
 def _is_smaller(point: BackupPoint, good: BackupPoint, ratio: float) -> bool:
@@ -80,6 +102,8 @@ def without_other_swarms(
 
     def is_own(point: BackupPoint) -> bool:
         began = [index for index, record in enumerate(records) if record.created_at <= point.created_at]
+        if point.stamp is not None and (not began or owners[began[-1]] != point.stamp.owner):  # its date is wrong
+            began = [index for index, owner in enumerate(owners) if owner == point.stamp.owner]
         if not began or (maker := owners[began[-1]]) == reader:
             return True
         return not (set(owners[: began[-1]]) & set(owners[began[-1] :])) - {maker}

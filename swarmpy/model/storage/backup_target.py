@@ -10,6 +10,7 @@ from msgspec.structs import asdict, replace
 
 from swarmpy.errors import invalid
 from swarmpy.model.base import Model
+from swarmpy.model.storage.backup_stamp import BackupStamp
 
 MAX_TARGETS: Final = 10
 MAX_URL_LENGTH: Final = 1024
@@ -61,12 +62,16 @@ class TargetAccess(Model, frozen=True):
 
 
 class RepositoryAccess(Model, frozen=True):
-    """The URL and credentials for the backups of one volume, or of the swarm's state if `volume` is empty."""
+    """The URL and credentials for the backups of one volume, or of the swarm's state if `volume` is empty.
+
+    `stamp` is set only for a call that makes a backup.
+    """
 
     url: str
     credentials: TargetCredentials = TargetCredentials()
     volume: str = ""
     password: str = ""
+    stamp: BackupStamp | None = None
 
 
 class Ownership(enum.StrEnum):

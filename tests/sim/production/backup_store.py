@@ -12,7 +12,9 @@ from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, SavedBackup
-from swarmpy.model.storage.backup_history import OwnerRecord, mark_shrunk
+from swarmpy.model.storage.backup_history import OwnerRecord, marked
+from swarmpy.model.storage.backup_order import saved_backup
+from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.util.clock import Clock
 from tests.sim.production.disks import Disks
@@ -72,7 +74,7 @@ class BackupStore:
     async def save_state(self, state: RepositoryAccess, keep_s: float, images: Sequence[HeldImage]) -> SavedBackup:
         started_at = self._clock.now()
         await self._call("save state")
-        return self._save("", [], started_at, is_stream=True, run="")
+        return self._save("", [], started_at, is_stream=True, run="", stamp=state.stamp)
 
     async def save_volumes(
         self,
@@ -109,7 +111,13 @@ class BackupStore:
         now, contents = self._clock.now(), self._disks.contents
         return [
             self._save(
-                one.volume, contents[node_id, one.volume], now + number, is_stream=is_dump, run=run, hostname=hostname
+                one.volume,
+                contents[node_id, one.volume],
+                now + number,
+                is_stream=is_dump,
+                run=run,
+                hostname=hostname,
+                stamp=one.stamp,
             )
             for number, one in enumerate(repositories)
         ]
@@ -142,18 +150,27 @@ class BackupStore:
         return not self._disks.contents[node_id, volume]
 
     def _save(
-        self, volume: str, data: Sequence[int], at: float, *, is_stream: bool, run: str, hostname: str = ""
+        self,
+        volume: str,
+        data: Sequence[int],
+        at: float,
+        *,
+        is_stream: bool,
+        run: str,
+        stamp: BackupStamp | None,
+        hostname: str = "",
     ) -> SavedBackup:
         point = BackupPoint(
-            id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run, hostname=hostname
+            id=f"{next(self._numbers):08}", created_at=at, is_stream=is_stream, run=run, hostname=hostname, stamp=stamp
         )
         self.points[volume].append(replace(point, size_bytes=self.sizes.get(volume, 0)))
         self.contents[point.id] = list(data)
-        return SavedBackup(point=self._marked(volume)[-1], is_first=len(self.points[volume]) == 1)
+        points = self._marked(volume)
+        return saved_backup(next(listed for listed in points if listed.id == point.id), points)
 
     def _marked(self, volume: str) -> list[BackupPoint]:
-        accepted = {one.accepted for (_, name), records in self.records.items() if name == volume for one in records}
-        return mark_shrunk(self.points[volume], accepted)
+        records = [one for (_, name), records in self.records.items() if name == volume for one in records]
+        return marked(self.points[volume], records, is_volume=True)
 
     async def _restore_call(self, name: str, node_id: str, repository: RepositoryAccess) -> None:
         with self._workers[node_id].in_transfer_call(name):

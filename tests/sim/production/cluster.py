@@ -30,6 +30,7 @@ from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.api.upgrades import UpgradesServicer
+from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
 from swarmpy.manager.certificates.loop import CertificateLoop
@@ -104,6 +105,7 @@ class SimulatedCluster:
         self.workers = {name: kind(name, self.clock, observer) for name in NODE_NAMES}
         self.clones: list[Worker] = []  # further machines with the identities of those nodes
         self.disks = Disks(self.workers, self.clock)
+        self.boot = Boot()
         self.backup_store = BackupStore(self.workers, self.disks, self.clock)
         self.installations = Installations(self.workers, self.clock)
         self.dns, self.orders_certificates = FakeDns(self.clock), False
@@ -183,7 +185,7 @@ class SimulatedCluster:
             MeshAdmitter(store),
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.reported_copy),
-            BackupRunner(store, clock, self.backup_store),
+            BackupRunner(store, clock, self.backup_store, boot=self.boot),
             DeployController(store, clock, DeployWriter(self._api_store, clock, random_bytes), self._send_request),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),

@@ -167,6 +167,7 @@ class Copies(Actor):
     async def _disturb(self) -> None:
         if self.rng.random() < 0.4:
             self._note("a new leader")
+            self.cluster.boot.is_pending = True  # as after a reboot; `change_leader` is a plain election
             await self.cluster.elect_leader()
         await self.cluster.wait(8)
 

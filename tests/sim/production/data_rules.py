@@ -18,6 +18,7 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UP
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.backup_order import position, rival_backups
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.disks import is_staging
@@ -146,6 +147,8 @@ class DataObserver(TaskObserver):
         for volume, newest in self.lineage.newest.items():
             for point in (one for one in store.points[volume][-1:] if one.id not in self._checked_backups):
                 self._checked_backups.add(point.id)
+                if max(store.points[volume], key=position) != point or rival_backups(store.points[volume]):
+                    self._report(f"rule 13: a restore of {volume} would not take backup {point.id}, its last")
                 expected = (newest.last_write, self._ticked_writes.get(volume), *newest.tolerated_writes)
                 if last_write(store.contents[point.id]) not in expected and not newest.is_given_up:
                     self._report(f"rule 13: backup {point.id} lacks the newest data of {volume}")

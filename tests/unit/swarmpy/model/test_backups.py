@@ -18,7 +18,8 @@ from swarmpy.cli.service.flags import CREATE_FLAGS
 from swarmpy.cli.volume.lost import held_back
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint, saved_together, select_point
+from swarmpy.model.storage.backup import BackupPoint, saved_together
+from swarmpy.model.storage.backup_order import select_point
 from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials, check_credentials
 from swarmpy.model.validate import validate_service
 from swarmpy.parsing.backup import SETTINGS, format_settings, with_settings
