@@ -246,6 +246,7 @@ class GrpcServers:
             yield
 
     def _add_control(self, server: grpc.aio.Server) -> None:
+        find_paths = partial(find_through_tunnel, self.settings.state_dir)
         control = ControlServicer(
             self.api_store,
             self.clock,
@@ -258,13 +259,14 @@ class GrpcServers:
             DnsQueryRelay(self.dispatcher, self.store, self.random_bytes).query,
             self.alerts.list_issues,
             self.stats.reports,
+            find_paths,
         )
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         logs = LogsServicer(self.api_store, self.broker, self.broker.requests, self.clock, self.random_bytes)
         logs_pb2_grpc.add_LogsServicer_to_server(logs, server)
         stats_pb2_grpc.add_StatsServicer_to_server(StatsServicer(self.stats, self.api_store), server)
         ping_pb2_grpc.add_PingServicer_to_server(PingServicer(self.pinger, self.api_store), server)
-        host_paths = HostPathsServicer(partial(find_through_tunnel, self.settings.state_dir), self.api_store)
+        host_paths = HostPathsServicer(find_paths, self.api_store)
         host_paths_pb2_grpc.add_HostPathsServicer_to_server(host_paths, server)
         sender, last_outcome = NetworkSender(os.environ), self.alert_delivery.last_outcome
         alerts = AlertsServicer(self.api_store, self.clock, self.random_bytes, sender, last_outcome)

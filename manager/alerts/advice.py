@@ -18,6 +18,7 @@ from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
 from swarmpy.model.cluster.upgrade import NodeUpgrade
 from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.model.networking.route_status import CertificateStatus
+from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
 from swarmpy.model.storage.volume_claim import VolumeClaim
@@ -436,6 +437,7 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
         fix = "keep the program in the foreground, or run it as a job (--mode replicated-job)"
     else:
         fix = f"read `swarmpy service logs {name}`, and correct the program or its settings"
+        fix += f"; {hint}" if (hint := shared_files_hint(service.spec)) else ""
     return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
 
 

@@ -35,6 +35,7 @@ from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.server_errors import for_server_errors, is_explained, still_served
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
+from swarmpy.manager.alerts.split_data import for_split_data
 from swarmpy.manager.alerts.subnets import subnet_issues
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.alerts.tokens import token_issues
@@ -499,6 +500,8 @@ def _mind_data(
 def _check_data(view: StoreView, service: Service, now: float) -> _Checks:
     if (missing := for_missing_data(view, service, now)) is not None:
         yield _IssueDetails(Condition.DATA_MISSING, Severity.CRITICAL, "waits for data that is missing", missing)
+    if (split := for_split_data(view, service)) is not None:
+        yield _IssueDetails(Condition.DATA_SPLIT, Severity.WARNING, "has replicas that see different files", split)
     if (wait := service.member_wait) is not None:
         summary, found = "has an update or a drain that waits for a member", advice.for_awaited_member(service, wait)
         yield _IssueDetails(Condition.MEMBER_AWAITED, Severity.WARNING, summary, found, wait.since)

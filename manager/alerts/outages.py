@@ -40,7 +40,7 @@ def waits_of(view: StoreView, service: Service, now: float) -> list[TaskWait]:
     A service with `at_most_one` also waits for the tasks of a removed service of the same name.
     """
     ids = {service.id}
-    if service.spec.at_most_one:
+    if service.at_most_one:
         ids.update(version.service_id for version in view.all(SERVICE_VERSIONS) if version.name == service.name)
     tasks = [task for service_id in sorted(ids) for task in view.find(TASKS, "service_id", service_id)]
     return find_waits(service, tasks, partial(view.get, NODES), now, partial(has_data_on_node, view))
@@ -61,7 +61,7 @@ def waits_on(view: StoreView, node: Node, now: float) -> list[TaskWait]:
 def unconfirmed_tasks(view: StoreView, node: Node) -> list[Task]:
     """Return the tasks with `at_most_one` that a node may still run while it is down, even of removed services."""
     tasks = ((task, view.get(SERVICES, task.service_id)) for task in view.find(TASKS, "node_id", node.id))
-    return [task for task, service in tasks if awaits_confirmation(service.spec if service else None, task, node)]
+    return [task for task, service in tasks if awaits_confirmation(service, task, node)]
 
 
 def has_joined_again(view: StoreView, node: Node) -> bool:

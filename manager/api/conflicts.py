@@ -83,10 +83,10 @@ def _service_conflicts(
     yield from variable_problems(view, spec)
     if stored is None or stored.task.container.image != spec.task.container.image:
         yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)
+    yield from _raised("mode.replicas", check_database_replicas, view, before, spec)
     if before is None:
         return
     yield from _raised("release", check_canary_endpoints, before, spec)
-    yield from _raised("mode.replicas", check_database_replicas, view, before, spec)
     if (kind := before.spec.mode.kind) is not spec.mode.kind:
         fix = f"keep it, or run `swarmpy service rm {spec.name}` first"
         yield Problem(

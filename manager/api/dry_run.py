@@ -16,6 +16,8 @@ from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
+from swarmpy.manager.volumes.replica_data import gathering_notes
+from swarmpy.manager.volumes.single_writers import overlap_notes, without_overlap
 from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.networking.network import NetworkSpec
@@ -60,9 +62,11 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     needs: list[NeededException] = []
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
+        notes, spec = overlap_notes(view, spec), without_overlap(view, spec)
         fill(response.service, spec)
         if not needs:
             visible = view if caller.is_admin else FilteredView(view, caller)
+            response.notes.extend([*notes, *gathering_notes(view, spec, None if before is None else before.spec)])
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
             response.notes.extend(renamed_stack_notes(visible, spec) if before is None else ())
             response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))

@@ -1,4 +1,4 @@
-"""The guard against a spec that puts empty storage or sent files where a stack's service has its data.
+"""The guard against a spec that puts empty storage or sent files where a service has its data.
 
 `swarmpy/model/deploys/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do
 not pass through this guard.
@@ -16,6 +16,7 @@ from swarmpy.errors import Problem
 from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.policy.history import earlier_versions
+from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
@@ -47,17 +48,17 @@ def hidden_data_problems(
     Args:
         empty_directories: the paths in which no node has files. Any other directory may have been filled by hand.
     """
-    if STACK_LABEL not in spec.labels:
+    if STACK_LABEL not in spec.labels and awaits_finalization(view):  # COMPAT(0.10.0)
         return []
     replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_directories))
-    return replaced or list(_unmounted_data(view, spec, before))
+    return replaced or list(_unmounted_data(view, spec, before) if STACK_LABEL in spec.labels else ())
 
 
 def _replaced_data(
     view: StoreView, spec: ServiceSpec, service: Service, empty_directories: Collection[str]
 ) -> Iterator[Problem]:
     before = service.effective_spec
-    for old, new in replaced_mounts(before, spec):
+    for old, new in replaced_mounts(before, spec, service.id):
         if _is_undo(view, service, new):
             continue
         what = _describe_if_empty(view, spec, before, old, new.mount, empty_directories)
@@ -77,7 +78,7 @@ def _replaced_data(
 def _is_undo(view: StoreView, service: Service, new: Storage) -> bool:
     """Return whether the service had this storage before its last change, or in its previous version."""
     specs = (service.previous_spec, *(entry.spec for entry in earlier_versions(view, service.id)[:1]))
-    earlier = (storage_by_target(spec).get(new.target) for spec in specs if spec is not None)
+    earlier = (storage_by_target(spec, service.id).get(new.target) for spec in specs if spec is not None)
     return any(storage is not None and storage.identity == new.identity for storage in earlier)
 
 

@@ -1,13 +1,14 @@
-"""The HostPaths gRPC service. It runs on any manager, since each can open tunnels to the nodes."""
+"""Lookups of paths on the nodes, and the HostPaths gRPC service. Any manager can open tunnels to the nodes."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 import msgspec
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.api.v1 import host_paths_pb2_grpc
@@ -16,12 +17,23 @@ from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.protections import awaits_finalization
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.access.users import Role
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    MAX_START_NODES,
+    START_NODES_LABEL,
+    bind_sources,
+    gathering_mounts,
+)
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
+from swarmpy.parsing.mounts import written_directories
 
 _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0
+_LABELS: Final = (LOCAL_PATHS_LABEL, START_NODES_LABEL)
 
 FindPaths = Callable[[str, Sequence[str]], Awaitable[FoundPaths]]
 """Takes a node ID and paths, and returns the paths that exist on that node."""
@@ -33,21 +45,41 @@ async def find_through_tunnel(state_dir: Path, node_id: str, paths: Sequence[str
         return await node.examine_paths(paths, timeout_s=_TIMEOUT_S)
 
 
-class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
+class PathLocator:
     """Looks for paths on all nodes. A deployer learns only about paths that it could mount anyway."""
 
     def __init__(self, find: FindPaths, store: ApiStore) -> None:
         self._find, self._store = find, store
         self._slots = asyncio.Semaphore(_NODES_AT_ONCE)
 
-    async def LocatePaths(self, request: pb.LocatePathsRequest, context: Any) -> pb.LocatePathsResponse:  # noqa: N802  # the proto's name
+    async def examine(self, spec: ServiceSpec) -> tuple[ServiceSpec, frozenset[str]]:
+        """Return a spec with the labels that place its replicas, and its new directories in which no node has files.
+
+        `stack deploy` looks for the paths itself. This does the same for all other clients.
+        """
+        view = self._store.view()
+        before = next((service.spec for service in view.find(SERVICES, "name", spec.name)), None)
+        written = set(written_directories(spec.task))
+        if awaits_finalization(view):  # COMPAT(0.10.0)
+            return spec, frozenset()
+        new = written.difference(written_directories(before.task)) if before is not None else set()
+        if before is not None and not new and bind_sources(before.task) == bind_sources(spec.task):
+            kept = {
+                key: before.labels[key]
+                for key in _LABELS
+                if key in before.labels and LOCAL_PATHS_LABEL in before.labels
+            }
+            return replace(spec, labels=kept | spec.labels), frozenset()
+        if LOCAL_PATHS_LABEL in spec.labels:
+            spec = replace(spec, labels={key: value for key, value in spec.labels.items() if key not in _LABELS})
+        common = written.intersection(gathering_mounts(spec, written))
+        locations = await self.locate(spec.labels.get(STACK_LABEL, ""), sorted(new | common)[:MAX_PATHS])
+        return replace(spec, labels=spec.labels | _placement_labels(common, locations)), locations.without_files(new)
+
+    async def locate(self, stack: str, requested: Sequence[str]) -> PathLocations:
         caller, view = current_caller(), self._store.view()
-        if not caller.may(Role.DEPLOYER, request.stack):
-            raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
-        if len(request.paths) > MAX_PATHS:
-            raise invalid(f"a stack can have at most {MAX_PATHS} bind mount sources, not {len(request.paths)}")
-        paths = [path for path in request.paths if may_bind(view, caller, request.stack, path)]
-        locations = PathLocations(found={}, failed={}, forbidden=frozenset(request.paths) - frozenset(paths))
+        paths = [path for path in requested if may_bind(view, caller, stack, path)]
+        locations = PathLocations(found={}, failed={}, forbidden=frozenset(requested) - frozenset(paths))
 
         async def query_node(node_id: str) -> None:
             try:
@@ -63,4 +95,30 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
             for node in view.all(NODES) if paths else ():
                 if node.is_ready and not node.description.is_outdated:
                     group.create_task(query_node(node.id))
+        return locations
+
+
+def _placement_labels(common: Collection[str], locations: PathLocations) -> dict[str, str]:
+    """Return the labels that gather replicas on a node that has their directories, and preferably files in them."""
+    if not (paths := set(filter(locations.is_local, common))):
+        return {}
+    having = {node_id for node_id, found in locations.found.items() if paths <= found}
+    for filled in map(locations.nodes_with_files, sorted(paths)):
+        having = having & filled or having
+    labels = {LOCAL_PATHS_LABEL: ",".join(sorted(paths))}
+    if having and having != locations.found.keys():
+        labels[START_NODES_LABEL] = ",".join(sorted(having)[:MAX_START_NODES])
+    return labels
+
+
+class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
+    def __init__(self, find: FindPaths, store: ApiStore) -> None:
+        self._locator = PathLocator(find, store)
+
+    async def LocatePaths(self, request: pb.LocatePathsRequest, context: Any) -> pb.LocatePathsResponse:  # noqa: N802  # the proto's name
+        if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
+            raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
+        if len(request.paths) > MAX_PATHS:
+            raise invalid(f"a stack can have at most {MAX_PATHS} bind mount sources, not {len(request.paths)}")
+        locations = await self._locator.locate(request.stack, request.paths)
         return pb.LocatePathsResponse(locations=msgspec.msgpack.encode(locations))

@@ -1,4 +1,4 @@
-"""Checks that refuse a spec if data would be hidden (see `hidden_data.py`) or get a second writer.
+"""Checks that refuse a spec if data would be hidden (see `hidden_data.py`), split, or get a second writer.
 
 The checks look at one spec at a time, so they also cover
 `docker stack deploy`. The checks in `swarmpy/compose/renames.py` look at the whole stack file.
@@ -12,13 +12,17 @@ from typing import Final
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
-from swarmpy.manager.store.tables import SERVICES
+from swarmpy.manager.store.protections import awaits_finalization
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys import renames
+from swarmpy.model.placement.shared_volumes import can_run_on, shareable_volumes, split_volume_problem, split_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import is_database
 
@@ -27,13 +31,35 @@ SAME_DEPLOY_S: Final = 10.0
 _PATH: Final = "task.container.mounts"
 
 
-def check_renames(view: StoreView, spec: ServiceSpec, before: Service | None, deploy_id: str, now_s: float) -> None:
+def check_renames(
+    view: StoreView,
+    spec: ServiceSpec,
+    before: Service | None,
+    deploy_id: str,
+    now_s: float,
+    empty_directories: Collection[str] = (),
+) -> None:
     """Raise FAILED_PRECONDITION if a spec looks like a rename that endangers data; see `rename_conflicts`."""
     if deploy_id:
         return  # `swarmpy stack deploy` has already checked for renames in its dry run, which sees the whole file
     others = (service for service in view.all(SERVICES) if now_s - service.created_at > SAME_DEPLOY_S)
-    for problem in rename_conflicts(view, spec, before, others):
+    for problem in rename_conflicts(view, spec, before, others, empty_directories):
         raise precondition(problem.message)
+    _check_split_volumes(view, spec, before)
+
+
+def _check_split_volumes(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
+    """Refuse a service that starts to mount another's volume, but would get a new one on another node."""
+    if awaits_finalization(view):  # COMPAT(0.10.0)
+        return
+    stack, nodes = spec.labels.get(STACK_LABEL, ""), view.all(NODES)
+    for volume in sorted(set(shareable_volumes(spec)).difference(shareable_volumes(before.spec) if before else ())):
+        with_data = {claim.node_id for claim in claims_by(view, "volume", volume) if claim.has_data}
+        if any(node.id in with_data and can_run_on(spec, node) for node in nodes):
+            continue
+        for other in view.find(SERVICES, "volume", volume):
+            if other.stack == stack and not is_helper(other.name) and volume in split_volumes(spec, other.spec, nodes):
+                raise precondition(f"service {spec.name} {split_volume_problem(volume, other.name)}")
 
 
 def rename_conflicts(

@@ -8,6 +8,7 @@ from swarmpy.errors import precondition
 from swarmpy.manager.policy.port_moves import entry_points, port_aliases, task_ports
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY
 from swarmpy.model.spec.service_spec import ServiceSpec, cluster_network_ids
 from swarmpy.model.states import MountType, UpdateOrder
@@ -120,7 +121,7 @@ def _traffic_warnings(service: Service, spec: ServiceSpec) -> Iterator[str]:
 def _volume_warnings(spec: ServiceSpec) -> Iterator[str]:
     is_single = spec.mode.replicas <= 1 and not spec.mode.kind.is_global
     volumes = [mount.source for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
-    if spec.release.before_update is not None and volumes and not is_single:
+    if spec.release.before_update is not None and volumes and not is_single and not gathering_mounts(spec):
         yield f"the before-update command runs on one node, so it sees only that node's copy of volume {volumes[0]}"
     shared = writable_mounts(spec.task)
     if spec.release.has_canary and shared and is_single and spec.update.order is UpdateOrder.STOP_FIRST:

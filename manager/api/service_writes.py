@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from typing import NamedTuple
 
 import msgspec
@@ -44,6 +45,8 @@ from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_d
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
+from swarmpy.manager.volumes.replica_data import gathering_notes
+from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database, without_overlap
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.old_formats import dropped_legacy_paths
@@ -77,6 +80,7 @@ class WriteOptions(NamedTuple):
         source: the Git commit to show in the history.
         baseline: the earlier behavior that the new version is compared with; None derives it from the service's current
             tasks.
+        empty_directories: see `hidden_data_problems`.
     """
 
     auth: RegistryAuth | None = None
@@ -84,6 +88,7 @@ class WriteOptions(NamedTuple):
     take_routes: bool = False
     source: SourceRevision | None = None
     baseline: Baseline | None = None
+    empty_directories: Collection[str] = ()
 
 
 def create_service(
@@ -94,7 +99,9 @@ def create_service(
     check_spec(tx, spec, None)
     check_image_exists(tx, spec.task.container.image)
     _check_name(tx, spec)
-    warnings = [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
+    warnings, spec = _notes(tx, spec, None, deploy_id), without_overlap(tx, spec)
+    warnings += [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
+    check_database_replicas(tx, None, spec)
     check_ports(tx, spec, service_id)
     check_renames(tx, spec, None, deploy_id, now_s)
     check_credentials(spec, auth)
@@ -105,8 +112,8 @@ def create_service(
     wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
-    service = keep_engine_data(tx, with_cluster_defaults(tx, service))
-    mounted = with_image_volumes(wanted, service.image_volumes)
+    service = with_remote_database(tx, keep_engine_data(tx, with_cluster_defaults(tx, service)))
+    mounted = with_image_volumes(wanted, service.image_volumes, service_id)
     tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, mounted, target_ports(wanted), auth, now_s))
     origin = VersionOrigin(user=current_caller().user, source=options.source)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
@@ -126,7 +133,8 @@ def update_service(
     check_credentials(wanted, auth)
     check_feature_levels(tx, wanted)
     resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
-    warnings = _check_update(tx, service, resolved, deploy_id, now_s)
+    warnings = _notes(tx, resolved, service.spec, deploy_id)
+    warnings += _check_update(tx, service, without_overlap(tx, resolved), options, now_s)
     if options.take_routes:
         _release_routes(tx, resolved, deploy_id, now_s)
     replaced = replace_spec(tx, service, resolved, auth, now_s, source=options.source)
@@ -144,7 +152,7 @@ def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: flo
     """Delete a service with its helper services and its history. This stops the service's tasks."""
     tx.delete(SERVICES, service.id)
     # Mark the running tasks, so that a later service of the same name waits until they have stopped.
-    if service.spec.at_most_one:
+    if service.at_most_one:
         for task in [task for task in tx.find(TASKS, "service_id", service.id) if task.occupies_node]:
             tx.update(TASKS, msgspec.structs.replace(task, at_most_one=True))
     for helper in [other for other in tx.all(SERVICES) if helped_name(other.name) == service.name]:
@@ -189,11 +197,19 @@ def restore_spec(
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
 
-def _check_update(tx: Transaction, service: Service, spec: ServiceSpec, deploy_id: str, now_s: float) -> list[str]:
+def _notes(tx: Transaction, spec: ServiceSpec, before: ServiceSpec | None, deploy_id: str) -> list[str]:
+    """Return what the managers decide for the service's data. A deploy has had these notes from its dry run."""
+    return [] if deploy_id else [*overlap_notes(tx, spec), *gathering_notes(tx, spec, before)]
+
+
+def _check_update(
+    tx: Transaction, service: Service, spec: ServiceSpec, options: WriteOptions, now_s: float
+) -> list[str]:
     """Check a resolved spec against the service's present one, and return the warnings."""
+    deploy_id = options.deploy_id
     check_canary_endpoints(service, spec)
     check_database_replicas(tx, service, spec)
-    check_renames(tx, spec, service, deploy_id, now_s)
+    check_renames(tx, spec, service, deploy_id, now_s, options.empty_directories)
     return [
         *update_warnings(service, spec),
         *check_backups(tx, service.spec, spec, deploy_id),
@@ -235,6 +251,19 @@ def _check_name(tx: Transaction, spec: ServiceSpec) -> None:
         )
 
 
+def _check_identity(service: Service, spec: ServiceSpec) -> None:
+    refuse_helper(service.name)
+    if spec.name != service.name:
+        raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
+    if spec.mode.kind is not service.spec.mode.kind:
+        raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
+    if service.image_volumes and spec.labels.get(STACK_LABEL) != service.spec.labels.get(STACK_LABEL):
+        raise precondition(
+            f"service {service.name} would lose its image volumes, whose names depend on its stack: keep the label "
+            f"{STACK_LABEL} as it is, or create a new service that mounts those volumes by name"
+        )
+
+
 def replace_spec(
     tx: Transaction,
     service: Service,
@@ -244,11 +273,8 @@ def replace_spec(
     restored_from: int = 0,
     source: SourceRevision | None = None,
 ) -> Service:
-    refuse_helper(service.name)
-    if spec.name != service.name:
-        raise invalid(f"service {service.name} cannot be renamed to {spec.name!r}: create a new service instead")
-    if spec.mode.kind is not service.spec.mode.kind:
-        raise invalid(f"the mode of service {service.name} cannot be changed: create a new service instead")
+    _check_identity(service, spec)
+    spec = without_overlap(tx, spec)
     if spec.task.container.image != service.spec.task.container.image:
         check_image_exists(tx, spec.task.container.image)
     check_ports(tx, spec, service.id)
@@ -277,10 +303,10 @@ def replace_spec(
         pull_auth = auth or inherited_credentials(tx, service.id, spec)
         archive_version(tx, service)
         paths = dict.fromkeys((*changed.image_volumes, *dropped_legacy_paths(changed.spec, service.spec)))
-        changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, paths))
+        changed = msgspec.structs.replace(changed, image_volumes=inherited_paths(spec, paths, service.id))
         if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)
-        mounted = with_image_volumes(spec, changed.image_volumes)
+        mounted = with_image_volumes(spec, changed.image_volumes, service.id)
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, ports, pull_auth, now_s))
         # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())

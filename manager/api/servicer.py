@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
@@ -25,6 +25,7 @@ from swarmpy.manager.api.data_overrides import acknowledge_data, override_member
 from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.deploys import checked_source
 from swarmpy.manager.api.dry_run import dry_run
+from swarmpy.manager.api.host_paths import FindPaths, PathLocator
 from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
 from swarmpy.manager.api.mesh import MeshApi
 from swarmpy.manager.api.networks import NetworksApi
@@ -54,6 +55,7 @@ from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NodeRole
+from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import RegistryAuth, Service, ServiceVersion, SourceRevision
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import NodeVerdict
@@ -95,6 +97,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         query_dns: DnsQuery,
         list_issues: Callable[[], list[ClusterIssue]],
         reports: Callable[[], Mapping[str, StatsReport]],
+        find_paths: FindPaths,
         run_dns: DnsRunner = run_in_child,
     ) -> None:
         self._scheduler, self._query_dns, self._list_issues = scheduler, query_dns, list_issues
@@ -102,6 +105,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._broker = broker
         self._join_addr = join_addr
         self._services = ServicesApi(store, clock, random_bytes)
+        self._paths = PathLocator(find_paths, store)
         self._rollbacks = RollbacksApi(store, clock)
         self._nodes = NodesApi(store, clock, demotion_blocker)
         self._reboots = RebootsApi(store, clock)
@@ -218,7 +222,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.CancelRebootsResponse(node_ids=await self._reboots.cancel(checked_request_id(request)))
 
     async def CreateService(self, request: pb.CreateServiceRequest, context: Any) -> pb.CreateServiceResponse:
-        spec = from_proto(request.spec, ServiceSpec)
+        spec, _ = await self._examined_spec(request)
         service, warnings = await self._services.create(
             spec,
             checked_request_id(request),
@@ -294,7 +298,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
         _refuse_old_client(not (request.rollback or request.knows_at_most_one))
-        spec = None if request.rollback else from_proto(request.spec, ServiceSpec)
+        spec, empty_directories = (None, ()) if request.rollback else await self._examined_spec(request)
         service, warnings = await self._services.update(
             request.service_id,
             request.version,
@@ -305,8 +309,19 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             take_routes=request.take_routes,
             source=_source(request),
             allow_regressions=request.allow_regressions,
+            empty_directories=empty_directories,
         )
         return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
+
+    async def _examined_spec(
+        self, request: pb.CreateServiceRequest | pb.UpdateServiceRequest
+    ) -> tuple[ServiceSpec, Collection[str]]:
+        spec = from_proto(request.spec, ServiceSpec)
+        return (
+            (spec, ())
+            if request.deploy_id or not spec.task.container.mounts or validate_service(spec)
+            else await self._paths.examine(spec)
+        )
 
     async def GetServiceHistory(
         self, request: pb.GetServiceHistoryRequest, context: Any

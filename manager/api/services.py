@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 
 import msgspec
@@ -109,12 +109,13 @@ class ServicesApi:
         take_routes: bool = False,
         source: SourceRevision | None = None,
         allow_regressions: bool = False,
+        empty_directories: Collection[str] = (),
     ) -> tuple[Service, list[str]]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
 
         Args:
             version: the service version that the change is based on.
-            auth, deploy_id, take_routes, source: see `WriteOptions`.
+            auth, deploy_id, take_routes, source, empty_directories: see `WriteOptions`.
             allow_regressions: accept the new version even if a task, a listener or a route that worked stops working.
 
         Raises:
@@ -136,7 +137,7 @@ class ServicesApi:
                 amend_deploy_record(tx, service, restored.spec)
                 return restored
             baseline = Baseline(allows_regressions=True) if allow_regressions else None
-            options = WriteOptions(auth, deploy_id, take_routes, source, baseline)
+            options = WriteOptions(auth, deploy_id, take_routes, source, baseline, empty_directories)
             unsaved = unsaved_update_warnings(tx, service, spec)
             updated, warnings[:] = update_service(tx, service, spec, options, now_s)
             warnings.extend(unsaved)

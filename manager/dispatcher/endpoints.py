@@ -30,6 +30,7 @@ from swarmpy.model.networking.endpoints import (
     TaskHostPorts,
 )
 from swarmpy.model.networking.network import PREDEFINED
+from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.states import EndpointMode, MountType, TaskState
 from swarmpy.model.storage.mounts import is_per_task
 from swarmpy.model.workload.attachment import ContainerAttachment
@@ -80,8 +81,11 @@ def _volume_patterns(service: Service) -> tuple[str, ...]:
     """Return the volumes that a prune must skip, because the service needs them even while it has no container."""
     all_mounts = service.effective_spec.task.container.mounts
     mounts = (mount for mount in all_mounts if mount.type is MountType.VOLUME and mount.source)
+    common = gathering_mounts(service.spec)
     needed = (
-        mount for mount in mounts if service.scales_to_zero or (service.waits_for(mount) and not is_per_task(mount))
+        mount
+        for mount in mounts
+        if service.scales_to_zero or mount.source in common or (service.waits_for(mount) and not is_per_task(mount))
     )
     return tuple(_placeholders_as_wildcard(mount.source) for mount in needed)
 

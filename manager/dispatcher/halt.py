@@ -146,7 +146,7 @@ def _is_second_copy(view: StoreView, task: Task, newer: set[str]) -> bool:
     service = view.get(SERVICES, task.service_id)
     if service is None or not must_not_overlap(service, view.get(SERVICE_VERSIONS, task.service_version_id), task):
         return False
-    if service.spec.at_most_one:
+    if service.at_most_one:
         return any(name.rpartition(".")[0] == service.name for name in newer)
     return f"{service.name}.{task.slot_id}" in newer
 

@@ -60,7 +60,7 @@ def _is_given_up(view: StoreView, task: Task) -> bool:
     That requires that the task is no longer meant to run, and that no admin has to confirm that its node is off.
     """
     service, node = view.get(SERVICES, task.service_id), view.get(NODES, task.node_id)
-    return not task.is_wanted and not awaits_confirmation(None if service is None else service.spec, task, node)
+    return not task.is_wanted and not awaits_confirmation(service, task, node)
 
 
 def _unstopped_tasks(view: StoreView, node_id: str) -> list[Task]:

@@ -45,7 +45,7 @@ def can_start(view: StoreView, service: Service, now_s: float) -> bool:
     if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
         return True
     earlier = (task for task in view.find(TASKS, "service_id", job.id) if task.occupies_node)
-    return all(rule_on_task(job.spec, task, view.get(NODES, task.node_id), now_s).is_given_up for task in earlier)
+    return all(rule_on_task(job, task, view.get(NODES, task.node_id), now_s).is_given_up for task in earlier)
 
 
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:

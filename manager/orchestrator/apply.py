@@ -163,7 +163,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         id=version_id(service.id, number),
         number=number,
         labels=before.labels,
-        task=add_image_volumes(previous.task, before, service.image_volumes),
+        task=add_image_volumes(previous.task, before, service.image_volumes, service.id),
         ports=target_ports(before),
         created_at=now,
     )

@@ -51,7 +51,7 @@ def can_be_removed(task: Task, get_node: NodeLookup, service: Service | None = N
     if is_gone(task, get_node):
         return True
     node = get_node(task.node_id)
-    return not is_reachable(node) and not awaits_confirmation(None if service is None else service.spec, task, node)
+    return not is_reachable(node) and not awaits_confirmation(service, task, node)
 
 
 def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node: NodeLookup) -> list[Task]:

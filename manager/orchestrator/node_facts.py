@@ -173,10 +173,10 @@ class NodeFacts:
         return self._rulings[key]
 
     def _rule_on(self, task: Task, node: Node | None) -> FateDecision:
-        spec, data = self._service.spec, SlotData.NONE if node is None else self._data.slot_data(task)
-        ruling = rule_on_task(spec, task, node, self._now, data=data)
+        data = SlotData.NONE if node is None else self._data.slot_data(task)
+        ruling = rule_on_task(self._service, task, node, self._now, data=data)
         if ruling.fate is TaskFate.AWAITS_NETWORK and self._is_needed(task):
-            return rule_on_task(spec, task, node, self._now, data=data, is_needed=True)
+            return rule_on_task(self._service, task, node, self._now, data=data, is_needed=True)
         return ruling
 
     def _is_needed(self, task: Task) -> bool:

@@ -210,7 +210,7 @@ def _holds_head_until(context: ServiceContext, task: Task, head: Task) -> float:
     stopping = msgspec.structs.replace(task, desired_state=TaskState.SHUTDOWN)
     if not context.nodes.is_stopping(stopping):
         return 0.0
-    may_be_given_up = context.nodes.moves_for_fault(task) and not context.service.spec.at_most_one
+    may_be_given_up = context.nodes.moves_for_fault(task) and not context.service.at_most_one
     if (context.versions.is_exclusive(task) and not may_be_given_up) or context.nodes.ruling(stopping).is_waiting:
         return math.inf
     # The task was asked to stop when the head was created, or when the head became READY (by its node's clock).

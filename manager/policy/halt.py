@@ -65,7 +65,7 @@ def unaccepted_states(view: StoreView) -> list[NewerState]:
 def must_stop_first(view: StoreView, state: NewerState) -> bool:
     """Return whether a node must stop its tasks before an acceptance ends the halt, as one must never run twice."""
     services = (service for name in state.tasks for service in view.find(SERVICES, "name", name.rpartition(".")[0]))
-    return _is_given_up(view, state.mark) and any(service.spec.at_most_one for service in services)
+    return _is_given_up(view, state.mark) and any(service.at_most_one for service in services)
 
 
 def halted_error(code: Code) -> SwarmError:

@@ -14,7 +14,7 @@ def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
 
     That holds if the service allows only one copy, or if the task has writable mounts and the order is stop-first.
     """
-    if service.spec.at_most_one:
+    if service.at_most_one:
         return True
     config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
     if config.order is not UpdateOrder.STOP_FIRST:

@@ -72,7 +72,7 @@ def describe_interruption(view: StoreView, node: Node, service: Service, tasks: 
     Args:
         verb: what the node does during a temporary drain, such as "reboots". Empty for an ordinary drain.
     """
-    name, spec = service.name, with_image_volumes(service.spec, service.image_volumes)
+    name, spec = service.name, with_image_volumes(service.spec, service.image_volumes, service.id)
     if spec.restart.condition is RestartCondition.NONE:
         return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
     if spec.mode.kind.is_global and not verb:

@@ -2,7 +2,8 @@
 
 Such services form a volume group. If the group's node is full, paused or restarting, a task waits, since those states
 are temporary. It runs on another node only if the specs themselves rule the group's node out: by a constraint, a limit
-per node, a host port, or the group's own reservations. A deploy warns of those cases.
+per node, a host port, or the group's own reservations. A deploy warns of those cases. The replicas of a service that
+is a group by itself wait even then.
 """
 
 from __future__ import annotations
@@ -85,7 +86,7 @@ class GroupPlacer:
             infos = [self._node_set.nodes[node_id] for node_id in sorted(node_ids)]
             has_capacity = any(rejection_reason(self._requirements, info) is None for info in infos)
             if has_capacity or self._blocked_node(node_ids, ()):
-                text = f"the services that share {self._group.label} belong on node {infos[0].node.name}"
+                text = f"the {self._group.sharers} that share {self._group.label} belong on node {infos[0].node.name}"
                 return dict.fromkeys(self._node_set.nodes.keys() - node_ids, text)
         return {}
 
@@ -133,6 +134,9 @@ class GroupPlacer:
         Such a node would accept one of these tasks if it were available and ran only the services that share the
         tasks' volumes.
         """
+        is_single = self._group.is_single_service
+        if is_single and (claim := next((claim for claim in self._group.data if claim.node_id in node_ids), None)):
+            return self._node_set.nodes[claim.node_id]
         alone = {node_id: _emptied(self._node_set.nodes[node_id]) for node_id in sorted(node_ids)}
         counted = {task.slot_key for task in tasks}
         for task in self._group.placed_tasks:
@@ -145,7 +149,8 @@ class GroupPlacer:
                 alone[node_id].count(self._requirements.need, 1)
         # A before-update command (hook) always waits for capacity on the group's node. On another node, it would run
         # its migration on an empty volume and report success.
-        filters = STATIC_FILTERS if is_hook_job(self._requirements.version.name) else self._requirements.filters
+        must_wait = is_single or is_hook_job(self._requirements.version.name)
+        filters = STATIC_FILTERS if must_wait else self._requirements.filters
         for node_id, info in alone.items():
             passing = (check_ready, check_programs, *([check_capabilities] if reports_shutdown(info.node) else []))
             if not any(test(self._requirements, info) for test in filters if test not in passing):

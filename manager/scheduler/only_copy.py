@@ -26,7 +26,7 @@ def tasks_behind_other_copy(
 ) -> dict[PendingReason, list[str]]:
     """Return the ids of the tasks that must wait until another copy of their service has stopped, by reason."""
     service, name = view.get(SERVICES, requirements.need.service_id), requirements.need.service_name
-    if service is None or not service.spec.at_most_one:
+    if service is None or not service.at_most_one:
         return {}
     waiting: dict[PendingReason, list[str]] = {}
     for task in tasks:

@@ -25,6 +25,11 @@ def awaits_protections(view: StoreView, spec: ServiceSpec | None = None) -> bool
     return cluster.awaits_protections or (spec is not None and spec.omitted is None)
 
 
+def awaits_finalization(view: StoreView) -> bool:
+    """Return whether the rules that 0.8.0 lacks in every swarm must not act yet."""
+    return (cluster := find_cluster(view)) is not None and cluster.feature_level < features.PROTECTIONS
+
+
 def with_feature_level(view: StoreView, cluster: Cluster, level: int) -> Cluster:
     """Return the cluster at a higher level. If that starts the rules, record which services have run without them."""
     raised = replace(cluster, feature_level=level)

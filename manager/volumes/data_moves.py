@@ -8,6 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
@@ -19,12 +20,19 @@ from swarmpy.manager.volumes.location import (
     newest_first,
     services_with_data,
 )
+from swarmpy.manager.volumes.replica_data import local_directories
 from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.deploys import renames
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, peak_tasks, shareable_volumes
+from swarmpy.model.placement.shared_volumes import (
+    GROUP_LABEL,
+    SPREAD_EDIT,
+    common_mounts,
+    peak_tasks,
+    shareable_volumes,
+)
 from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.image_volumes import with_image_volumes
@@ -40,6 +48,7 @@ from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.members import has_members, member_names, missing_members
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.update_defaults import occupies_node_ports
 from swarmpy.registry.reference import is_from_tag
 
 MAX_WARNINGS: Final = 50
@@ -110,7 +119,7 @@ def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
 def with_known_volumes(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Return `spec` plus the automatic volumes (for its image's `VOLUME` paths) that the stored service has."""
     service = _named(view, spec.name)
-    return spec if service is None else with_image_volumes(spec, service.image_volumes)
+    return spec if service is None else with_image_volumes(spec, service.image_volumes, service.id)
 
 
 def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:
@@ -158,10 +167,10 @@ def spec_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None
     service = _named(view, spec.name)
     group = group_of_service(view, service) if service is not None and service.spec == spec else None
     is_grouped = group is not None or GROUP_LABEL in spec.labels
-    warnings = list(_shared_volume_warnings(spec, shareable_volumes(spec) if is_grouped else ()))
+    warnings = list(_split_warnings(view, spec, shareable_volumes(spec) if is_grouped else ()))
     if before is None or before.task != spec.task or before.mode != spec.mode:
         warnings += _placement_warnings(view, spec, before)
-        if service is not None and group is not None:
+        if service is not None and group is not None and not group.is_single_service:
             warnings += _group_warnings(view, service, group)
     if before is None or before.update.order is not spec.update.order:
         warnings += _second_writer_warnings(view, with_known_volumes(view, spec))
@@ -394,17 +403,20 @@ def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, vol
             yield claim.source
 
 
-def _shared_volume_warnings(spec: ServiceSpec, on_one_node: Collection[str]) -> Iterator[str]:
-    replicas = peak_tasks(spec)
-    has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
-    if spec.mode.kind is not ModeKind.REPLICATED or replicas < 2 or has_opted_out:
+def _split_warnings(view: StoreView, spec: ServiceSpec, on_one_node: Collection[str]) -> Iterator[str]:
+    """Warn if replicas that write to the same data cannot be kept on one node. Spread ones have an issue instead."""
+    if occupies_node_ports(spec):
+        cause, fix = "each needs a node's ports to itself", "publish its ports in ingress mode, "
+    elif awaits_finalization(view):  # COMPAT(0.10.0)
+        cause, fix = "the upgrade is not finalized", "run `swarmpy swarm upgrade --finalize`, "
+    else:
         return
-    for mount in local_mounts(spec.task):
-        if mount.type is MountType.VOLUME and "{{" not in mount.source and mount.source not in on_one_node:
+    for source in common_mounts(spec, local_directories(view, spec)):
+        if source not in on_one_node:
             yield (
-                f"several replicas write to the local volume {mount.source}: each node has its own copy, so replicas "
-                "on different nodes see different files; use a volume on a file server, or one for each replica "
-                f"({mount.source}-{{{{.Task.Slot}}}}), or volume affinity none if the copies may differ"
+                f"several replicas write to the local {source_label(source)}, but {cause}, so replicas on different "
+                f"nodes see different files: {fix}use a volume on a file server, or set {SPREAD_EDIT} if the copies "
+                "may differ"
             )
 
 

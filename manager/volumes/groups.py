@@ -18,6 +18,7 @@ slots must wait for that node, if no other node suits all its services, or if a 
 that runs, as after a job has filled it.
 
 A local directory that services of one stack mount counts as a shared volume. `_shared_directories` has the conditions.
+A service whose own replicas write to one volume or directory is a group by itself; see `replica_data.py`.
 """
 
 from __future__ import annotations
@@ -26,7 +27,9 @@ from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from functools import cached_property
 
-from swarmpy.manager.store.protections import awaits_protections
+from msgspec.structs import replace
+
+from swarmpy.manager.store.protections import awaits_finalization, awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
@@ -38,18 +41,23 @@ from swarmpy.manager.volumes.location import (
     newest_claims,
     newest_first,
 )
+from swarmpy.manager.volumes.replica_data import gathered_mounts, is_remote
 from swarmpy.manager.volumes.users import next_task
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch, is_shutting_down
 from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
+    are_kept_apart,
+    are_nested,
+    bind_sources,
+    holds_data,
     listed_in,
     shareable_mounts,
     shareable_volumes,
     stays_spread,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, TaskSpec
-from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.mounts import is_system_path, normalize_source
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key, source_label
@@ -66,12 +74,19 @@ class VolumeGroup:
         service: the version's service or, for a hook, the service that it belongs to.
         services: all members, by case-folded name.
         shared: the volumes that tie the members together.
+        is_single_service: only the replicas of `service` share the volumes. They never run apart from their data.
     """
 
     def __init__(
-        self, view: StoreView, version: ServiceVersion, services: Mapping[str, Service], shared: Collection[str]
+        self,
+        view: StoreView,
+        version: ServiceVersion,
+        services: Mapping[str, Service],
+        shared: Collection[str],
+        *,
+        is_single_service: bool = False,
     ) -> None:
-        self._view, self._version = view, version
+        self._view, self._version, self.is_single_service = view, version, is_single_service
         self.services, self.shared = services, frozenset(shared)
         self.service = services[owner_name(version.name).casefold()]
         self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task, shared)))
@@ -81,6 +96,10 @@ class VolumeGroup:
     def label(self) -> str:
         """One of the shared volumes or directories that this service mounts, such as `volume media`, for messages."""
         return source_label(self._own_volumes[0])
+
+    @property
+    def sharers(self) -> str:
+        return "replicas" if self.is_single_service else "services"
 
     @cached_property
     def placed_tasks(self) -> list[Task]:
@@ -154,6 +173,10 @@ class VolumeGroup:
         own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
         claims = tuple(claim for claim in claims if claim in own.binding or not is_system_path(claim.source))
+        if self.is_single_service:  # a slot's logs and caches must not draw it away from the other replicas
+            mounts = shareable_mounts(self._version.task, bind_sources(self._version.task))
+            disposable = {source for source, mount in mounts.items() if not holds_data(mount)} - self.shared
+            claims = tuple(claim for claim in claims if claim in own.binding or claim.source not in disposable)
         binding = tuple(claim for claim in claims if claim in own.binding)
         binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
         affinity = VolumeNodeAffinity(claims, binding, own.reported)
@@ -208,8 +231,8 @@ class VolumeGroup:
     @cached_property
     def claims(self) -> list[VolumeClaim]:
         """Each slot's claim on its newest data in each volume, newest first. Slots of removed services count too."""
-        view, tasks = self._view, (service.spec.task for service in self.services.values())
-        volumes = self.shared.union(*(shareable_mounts(task, _bind_sources(task)) for task in tasks))
+        view, tasks = self._view, (service.effective_spec.task for service in self.services.values())
+        volumes = self.shared.union(*(shareable_mounts(task, bind_sources(task)) for task in tasks))
         stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
         slots = [claim.owner for claim in stored if claim.service in self.services or is_orphaned(view, claim)]
         claims = newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
@@ -287,10 +310,11 @@ class VolumeGroup:
     def _holds_back(self, claim: VolumeClaim) -> bool:
         """Return whether a slot must stay on the node with its shared data, because the group cannot leave that node.
 
-        The slot may still leave if its placement constraints now exclude the node.
+        If several services share the data, the slot may still leave if its placement constraints now exclude the node.
         """
         node = self._view.get(NODES, claim.node_id)
         is_excluded = node is not None and explain_placement_mismatch(self._version.task.placement, node) is not None
+        is_excluded &= not self.is_single_service
         is_shared = claim.source in self.shared and (claim.is_local or not claim.is_directory)
         return is_shared and not claim.is_released and not is_excluded and self._is_tied(claim.node_id)
 
@@ -340,13 +364,22 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     """Return the group of services that share local volumes with a service version, or None if there is no group.
 
     A before-update job has the group of its service. A service is a group by itself while a deploy has yet to create
-    the other services, or if it reads data that a removed service or a transfer has left in a volume.
+    the other services, if it reads data that a removed service or a transfer has left in a volume, or if its replicas
+    write to the same data.
     """
     if not version.task.container.mounts or awaits_protections(view):  # COMPAT(0.10.0)
         return None
     service = next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
     if service is None or service.spec.mode.kind.is_global:
         return None
+    if (group := _group_of_several(view, version, service)) is not None:
+        return group
+    sources = gathered_mounts(view, replace(service.spec, task=version.task))
+    members = {service.name.casefold(): service}
+    return VolumeGroup(view, version, members, sources, is_single_service=True) if sources else None
+
+
+def _group_of_several(view: StoreView, version: ServiceVersion, service: Service) -> VolumeGroup | None:
     if not (mounts := _group_mounts(view, service, version.task)):
         return None
     services, users = _connected(view, service, mounts)
@@ -354,7 +387,7 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     # A non-admin user can put any volume names in this label. So accept only volumes that the group mounts, and the
     # stack's own local volumes.
     for volume in listed_in(service.spec, GROUP_LABEL):
-        if volume in users or (volume.startswith(f"{service.stack}_") and not _is_remote(view, volume)):
+        if volume in users or (volume.startswith(f"{service.stack}_") and not is_remote(view, volume)):
             shared.add(volume)
     for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
         if any(claim.has_data and is_orphaned(view, claim) for claim in claims_by(view, "volume", volume)):
@@ -399,7 +432,7 @@ def required_directories(view: StoreView, task: Task) -> list[VolumeClaim]:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or version.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
-    is_checked = _bind_sources(version.task) and not awaits_protections(view)  # COMPAT(0.10.0)
+    is_checked = bind_sources(version.task) and not awaits_protections(view)  # COMPAT(0.10.0)
     claims = affinity_of(view, task, version).latest if is_checked else ()
     return [claim for claim in claims if claim.is_local is not None and not claim.is_released]
 
@@ -422,12 +455,8 @@ def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: Volu
 
 
 def _writes(service: Service, volume: str) -> bool:
-    mount = shareable_mounts(service.spec.task, (volume,)).get(volume)
+    mount = shareable_mounts(service.effective_spec.task, (volume,)).get(volume)
     return mount is not None and not mount.read_only
-
-
-def _bind_sources(task: TaskSpec) -> set[str]:
-    return {normalize_source(mount.source) for mount in task.container.mounts if mount.type is MountType.BIND}
 
 
 def _group_mounts(view: StoreView, service: Service, task: TaskSpec) -> dict[str, Mount]:
@@ -439,23 +468,40 @@ def _shared_directories(view: StoreView, service: Service, task: TaskSpec) -> It
     """Yield the task's bind mount sources that keep the services of its stack together, as a local volume would.
 
     A node must have reported the path as a local directory: to the deploy, which lists it in the group's label, or for
-    the stack's latest claim on it.
+    the stack's latest claim on it. A path without a claim, which is only read, counts like the paths nested with it.
     """
-    for path in _bind_sources(task) if service.stack else ():
-        claims = (claim for claim in claims_by(view, "volume", path) if is_from_stack(claim, service.stack))
-        latest = max(claims, key=lambda claim: claim.used_at, default=None)
-        if path in listed_in(service.spec, GROUP_LABEL) or (latest is not None and latest.is_local):
-            others = _possible_sharers(view, service, path)
-            if not any(stays_spread(other.spec, view.find(TASKS, "service_id", other.id), path) for other in others):
-                yield path
+    for path in bind_sources(task) if service.stack else ():
+        others = list(_possible_sharers(view, service, path))
+        is_local = _is_local(view, service.stack, path)
+        if is_local is None:
+            is_local = any(_is_local(view, service.stack, source) for _, source in others)
+        if (is_local or path in listed_in(service.spec, GROUP_LABEL)) and not any(
+            stays_spread(other.spec, view.find(TASKS, "service_id", other.id), source) for other, source in others
+        ):
+            yield path
 
 
-def _possible_sharers(view: StoreView, service: Service, source: str) -> Collection[Service]:
-    """Return the services that mount a volume, or the services of the same stack that mount a directory."""
+def _is_local(view: StoreView, stack: str, path: str) -> bool | None:
+    claims = (claim for claim in claims_by(view, "volume", path) if is_from_stack(claim, stack))
+    latest = max(claims, key=lambda claim: claim.used_at, default=None)
+    return None if latest is None else bool(latest.is_local)
+
+
+def _possible_sharers(view: StoreView, service: Service, source: str) -> Iterator[tuple[Service, str]]:
+    """Yield the services that mount a volume, or those of the same stack that see a directory, with their sources."""
     if not source.startswith("/"):
-        return view.find(SERVICES, "volume", source)
-    stack = (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack)
-    return [other for other in stack if source in shareable_volumes(other.spec, (source,))]
+        yield from ((other, source) for other in view.find(SERVICES, "volume", source))
+        return
+    is_exact = awaits_finalization(view)  # COMPAT(0.10.0)
+    for other in (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack):
+        paths = [path for path in bind_sources(other.spec.task) if _is_same_data(path, source, is_exact=is_exact)]
+        if paths and (is_exact or other is service or not are_kept_apart(service.spec, other.spec, view.all(NODES))):
+            yield from ((other, path) for path in shareable_volumes(other.spec, paths) if path in paths)
+
+
+def _is_same_data(source: str, other: str, *, is_exact: bool) -> bool:
+    is_system = is_system_path(source) or is_system_path(other)
+    return source == other or (not is_exact and not is_system and are_nested(source, other))
 
 
 def _connected(
@@ -468,7 +514,7 @@ def _connected(
     label = service.spec.labels.get(GROUP_LABEL)
 
     def add(other: Service) -> None:
-        services[other.name.casefold()], task = other, other.spec.task
+        services[other.name.casefold()], task = other, other.effective_spec.task
         pending.extend(
             (_group_mounts(view, other, task) if other.stack == service.stack else shareable_mounts(task)).values()
         )
@@ -483,26 +529,23 @@ def _connected(
         if source in seen:
             continue
         seen.add(source)
-        if _is_remote(view, source):
+        if is_remote(view, source):
             continue
-        users[source] += source in mounts
-        for other in _possible_sharers(view, service, source):
-            name, other_mounts = other.name.casefold(), shareable_mounts(other.spec.task, (source,))
-            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mounts[source]):
-                users[source] += 1
+        names = {own_name for own in mounts if _is_same_data(own, source, is_exact=awaits_finalization(view))}
+        for other, own in _possible_sharers(view, service, source):
+            name, other_mount = other.name.casefold(), shareable_mounts(other.effective_spec.task, (own,))[own]
+            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mount):
+                names.add(name)
                 if name not in services:
                     add(other)
+        users[source] = len(names)
     return services, users
 
 
 def _can_join(service: Service) -> bool:
-    return not is_hook_job(service.name) and bool(shareable_volumes(service.spec, _bind_sources(service.spec.task)))
-
-
-def _is_remote(view: StoreView, volume: str) -> bool:
-    """Return whether a volume is on a file server: a task uses it on a node that has no local volume of that name."""
-    tasks = (view.get(TASKS, claim.task_id) for claim in claims_by(view, "volume", volume) if claim.is_void)
-    return any(task is not None and task.occupies_node for task in tasks)
+    return not is_hook_job(service.name) and bool(
+        shareable_volumes(service.effective_spec, bind_sources(service.spec.task))
+    )
 
 
 def _is_same_volume(mount: Mount, other: Mount) -> bool:

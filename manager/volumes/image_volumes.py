@@ -8,7 +8,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.protections import awaits_protections
+from swarmpy.manager.store.protections import awaits_finalization, awaits_protections
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -31,8 +31,13 @@ _MAX_PATH_LENGTH: Final = 1024
 
 def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
     """Return whether nodes should report the volume paths that the image of a version declares."""
-    owner = _owner(view, version) if STACK_LABEL in version.labels else None
-    return owner is not None and can_keep_volumes(owner.spec) and not awaits_protections(view)  # COMPAT(0.10.0)
+    owner = _owner(view, version)
+    return owner is not None and can_keep_volumes(owner.spec) and not _awaits_rules(view, owner)
+
+
+def _awaits_rules(view: StoreView, service: Service) -> bool:
+    """COMPAT(0.10.0): 0.8.0 gives image volumes only to the services of stacks, and not with Docker's defaults."""
+    return awaits_protections(view) if STACK_LABEL in service.spec.labels else awaits_finalization(view)
 
 
 def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
@@ -57,7 +62,7 @@ def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx:
     for key in dict.fromkeys((version.id, version_id(owner.id, owner.spec_version))):
         before = tx.get(SERVICE_VERSIONS, key)
         assert before is not None, "each service has its version"
-        if (mounted := add_image_volumes(before.task, owner.spec, known)) is not before.task:
+        if (mounted := add_image_volumes(before.task, owner.spec, known, owner.id)) is not before.task:
             changed.append((before, tx.update(SERVICE_VERSIONS, replace(before, task=mounted))))
     for task in (task for before, after in changed for task in _stopped_misplaced_tasks(tx, before, after)):
         tx.update(TASKS, task)
@@ -94,11 +99,12 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
     replacements therefore start on the same nodes, and the nodes move the files into the volumes.
     """
     paths = [path for path in engine_volumes(service.spec) if path not in service.image_volumes]
-    if not paths or awaits_protections(tx):  # COMPAT(0.10.0)
+    if not paths or _awaits_rules(tx, service):
         return service
     for key in sorted({task.service_version_id for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted}):
         if (version := tx.get(SERVICE_VERSIONS, key)) is not None:
-            tx.update(SERVICE_VERSIONS, replace(version, task=add_image_volumes(version.task, service.spec, paths)))
+            mounted = add_image_volumes(version.task, service.spec, paths, service.id)
+            tx.update(SERVICE_VERSIONS, replace(version, task=mounted))
     return replace(service, image_volumes=(*service.image_volumes, *paths))
 
 
@@ -115,7 +121,7 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
     }
     # COMPAT(0.10.0): the running tasks get the rules for data and health when those begin.
     for change in commit.changes_to(CLUSTERS):
-        if change.before and change.after and change.before.awaits_protections and not change.after.awaits_protections:
+        if change.before and change.after and change.before.feature_level < change.after.feature_level:
             service_ids.update(service.id for service in view.all(SERVICES))
     return (task for key in service_ids for task in view.find(TASKS, "service_id", key) if task.is_wanted)
 

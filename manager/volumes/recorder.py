@@ -16,7 +16,7 @@ import structlog
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
@@ -25,6 +25,7 @@ from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned, sibling_claims
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
+from swarmpy.manager.volumes.single_writers import mark_remote_databases
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.states import TaskState
@@ -101,6 +102,8 @@ class VolumeClaimRecorder:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._watch_store())
                 group.create_task(self._write())
+                mark = partial(mark_remote_databases, self._store)
+                group.create_task(keep_watching("databases", self._store, mark, CLUSTERS, SERVICES, VOLUME_CLAIMS))
         finally:
             self._volumes.clear()
             self._running_tasks.clear()

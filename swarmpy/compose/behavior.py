@@ -11,7 +11,14 @@ from typing import Final, NamedTuple
 
 from swarmpy.compose.pull_policy import PullPolicy, keeps_digest
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.shared_volumes import can_run_on, shareable_mounts, sharing_services
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    can_run_on,
+    gathering_mounts,
+    listed_in,
+    shareable_mounts,
+    sharing_services,
+)
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import IMAGE_LABEL, Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
@@ -48,10 +55,14 @@ class ServiceBehavior(NamedTuple):
 
 
 class StackDirectories(NamedTuple):
-    """The bind mount sources that are directories on the nodes' own disks, and those that keep services together."""
+    """The bind mount sources that are directories on the nodes' own disks, and those that keep services together.
+
+    `spread` names the services whose replicas stay on several nodes, although they write to the same data.
+    """
 
     local: Collection[str] = ()
     shared: Collection[str] = ()
+    spread: Collection[str] = ()
 
 
 def describe_service(
@@ -99,13 +110,16 @@ def _failover(
     service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
 ) -> str:
     spec = service.effective_spec
-    groups = sharing_services([other.spec for other in stack], directories.shared)
+    groups = sharing_services([other.spec for other in stack], directories.shared, nodes)
     group = next((group for group in groups if service.spec in group.specs), None)
     members = [service] if group is None else [other for other in stack if other.spec in group.specs]
     if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
         return f"{_WAITS} (no other node{' fits' if len(nodes) > 1 else ''})"
     if spec.mode.kind.is_global:
         return "still runs on the others"
+    gathering = gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL))
+    if group is None and gathering and service.name not in directories.spread:
+        return f"{_WAITS} (all replicas share {', '.join(gathering)})"
     shared = () if group is None else group.volumes
     writers = [member for member in members if _writes_to(member.spec, shared)]
     if any(
@@ -114,7 +128,7 @@ def _failover(
         own = [volume for volume in shared if volume in shareable_mounts(spec.task, shared)]
         return f"{_WAITS} (shares {', '.join(own)})" if own else _WAITS
     moves = f"moves{_describe_moved_data(spec, directories.local, is_shared=bool(writers))}"
-    if spec.at_most_one:
+    if service.at_most_one:
         return f"{moves} once the node is known to be off"
     return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
 

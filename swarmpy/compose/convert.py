@@ -331,8 +331,6 @@ def _parse_preferences(keys: Keys, path: str, diagnostics: StackDiagnostics) -> 
     found = []
     for key, (node, entry) in diagnostics.read_each(keys, "preferences", path, lambda node: (node, node.mapping)):
         spread = diagnostics.read(entry, "spread", f"{path}.{key}", values.text)
-        if spread in constraints.PER_NODE_KEYS:
-            continue
         if preference := constraints.normalize_preference(f"spread={spread}"):
             found.append(preference)
         else:

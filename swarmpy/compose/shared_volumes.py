@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from hashlib import sha256
+from itertools import product
 from typing import Final
 
 from swarmpy.compose.warning_format import join_words
@@ -15,6 +16,7 @@ from swarmpy.model.placement.shared_volumes import (
     MAX_START_NODES,
     START_NODES_LABEL,
     SharingServices,
+    are_nested,
     covers,
     listed_in,
     peak_tasks,
@@ -111,7 +113,11 @@ class GroupReview:
         """Return a phrase such as "shares volume data with web", about the group's volumes that `name` mounts."""
         mounts = {spec.name: shareable_mounts(spec.task, self.group.volumes).keys() for spec in self.group.specs}
         volumes = [volume for volume in self.group.volumes if volume in mounts[name]]
-        others = [other for other, own in mounts.items() if other != name and not own.isdisjoint(volumes)]
+        others = [
+            other
+            for other, own in mounts.items()
+            if other != name and any(are_nested(*pair) for pair in product(own, volumes))
+        ]
         return f"shares {_describe(volumes)} with {join_words(others)}"
 
 

@@ -11,8 +11,9 @@ from swarmpy.compose.behavior import HEADINGS, ServiceBehavior, StackDirectories
 from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
-from swarmpy.deploy.state import list_stack_services
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, listed_in
+from swarmpy.deploy.state import list_stack_services, task_nodes
+from swarmpy.model.deploys.single_writers import has_remote_database, is_single_database
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, gathering_mounts, listed_in
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.storage.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
 from swarmpy.model.storage.mounts import writable_mounts
@@ -45,7 +46,7 @@ class StackBehavior:
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
     ) -> None:
         self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
-        self._is_protected = request.is_protected
+        self._is_protected, self._is_finalized = request.is_protected, request.is_finalized
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
@@ -67,6 +68,7 @@ class StackBehavior:
             elif step.action is not DeployAction.FREE_PORTS and step.spec is not None:
                 after[step.name] = await self._with_spec(step.service, step.spec)
         self._expected = list(after.values())
+        self._directories = self._directories._replace(spread=await self._spread_services(existing))
         return list(self._describe(self._expected).values())
 
     async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
@@ -91,6 +93,12 @@ class StackBehavior:
         self._declared |= dict.fromkeys(found & self._declared.keys(), ())
         return self._changed(self._expected, stored) if found else []
 
+    async def _spread_services(self, existing: Sequence[Service]) -> set[str]:
+        if not self._is_finalized:  # COMPAT(0.10.0)
+            return {service.name for service in (*existing, *self._expected)}
+        sharing = (service for service in existing if gathering_mounts(service.spec, self._directories.local))
+        return {name for name, node_ids in (await task_nodes(self._client, sharing)).items() if len(node_ids) > 1}
+
     async def _with_spec(self, deployed: Service | None, spec: ServiceSpec) -> Service:
         image, paths = spec.task.container.image, set(inherited_paths(spec, deployed.image_volumes if deployed else ()))
         paths.update(new_engine_volumes(deployed, spec))
@@ -102,7 +110,9 @@ class StackBehavior:
         if can_keep_volumes(spec):
             paths.update(unnamed_data_paths(spec.task, declared or ()))
         service = deployed or new_service(self._cluster, spec)
-        return msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)))
+        service = msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)))
+        is_remote = service.has_remote_database or (self._is_finalized and has_remote_database(service.effective_spec))
+        return msgspec.structs.replace(service, has_remote_database=is_remote and is_single_database(spec))
 
     def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:
         return {

@@ -22,8 +22,9 @@ from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
-from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
+from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels, without_node_preferences
 from swarmpy.deploy.state import list_stack_services
+from swarmpy.model import features
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -46,7 +47,8 @@ async def check_stack(
     Raises:
         SwarmError: the stack cannot be deployed.
     """
-    request = replace(request, is_protected=not cluster.awaits_protections)
+    is_finalized = cluster.feature_level >= features.PROTECTIONS
+    request = replace(request, is_protected=not cluster.awaits_protections, is_finalized=is_finalized)
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
     adoption = None if request.take_over else await client.adoptions.get(name)
@@ -55,6 +57,8 @@ async def check_stack(
     volumes = await plan_project_volumes(client, request, existing)
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
     request = await locate_directories(listener, client, request, existing)
+    if not is_finalized:
+        request = without_node_preferences(request)
     if not request.is_protected:
         request = _without_protections(request)
     if not request.take_over:
@@ -66,9 +70,7 @@ async def check_stack(
     await check_volumes(client, name, request.desired, existing)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
-    group_labels = await check_shared_volumes(
-        listener, client, after.services, existing, found, request.directories, is_protected=request.is_protected
-    )
+    group_labels = await check_shared_volumes(listener, client, request, after.services, existing, found)
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:

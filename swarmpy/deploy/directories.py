@@ -8,10 +8,17 @@ from typing import TYPE_CHECKING
 
 from swarmpy.deploy.packing.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts, eligible_nodes
 from swarmpy.deploy.shared_volumes import with_labels
-from swarmpy.model.placement.shared_volumes import MAX_START_NODES, START_NODES_LABEL, listed_in
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    MAX_START_NODES,
+    START_NODES_LABEL,
+    bind_sources,
+    gathering_mounts,
+    listed_in,
+)
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.mounts import is_single_replica, is_system_path, node_directory, writable_mounts
-from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.parsing.mounts import written_directories
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -32,7 +39,7 @@ async def locate_directories(
     """
     services = [service for service in request.desired.services if not service.spec.mode.kind.is_global]
     binds = [bind for service in services for bind in bind_mounts(service)]
-    written = {path for service in request.desired.services for path in _written_directories(service)}
+    written = {path for service in request.desired.services for path in written_directories(service.spec.task)}
     if not (binds or written):
         return request
     nodes = await client.nodes.list()
@@ -41,33 +48,43 @@ async def locate_directories(
     new = [bind for bind in binds if not Deployed(deployed.get(bind.service.spec.name)).binds(bind.source)]
     for note in dict.fromkeys(_notes(new, nodes, locations)):
         listener.warn(f"Note: {note}")
-    labels = {
-        service.spec.name: {START_NODES_LABEL: ",".join(sorted(node_ids)[:MAX_START_NODES])}
-        for service in services
-        if (node_ids := _start_nodes(service, nodes, locations, is_new=service.spec.name not in deployed))
-    }
-    directories = frozenset(bind.source for bind in binds if _is_local(bind, locations))
-    examined = written - locations.forbidden if locations.found else ()
-    empty = frozenset(path for path in examined if not locations.nodes_with_files(path))
+    labels: dict[str, dict[str, str]] = {service.spec.name: {} for service in services}
+    for service in services:
+        name = service.spec.name
+        paths = _gathering_paths(service, locations) if request.is_finalized else []  # COMPAT(0.10.0)
+        if paths:
+            labels[name][LOCAL_PATHS_LABEL] = ",".join(paths)
+        if node_ids := _start_nodes(service, nodes, locations, is_new=name not in deployed, is_gathered=bool(paths)):
+            labels[name][START_NODES_LABEL] = ",".join(sorted(node_ids)[:MAX_START_NODES])
+    directories = frozenset(bind.source for bind in binds if locations.is_local(bind.source))
+    empty = locations.without_files(written)
     desired = with_labels(request.desired, labels)
     return replace(request, desired=desired, directories=directories, empty_directories=empty)
 
 
-def _written_directories(service: StackService) -> list[str]:
-    """Return the nodes' paths in which a service may keep data, apart from those that each node resolves itself."""
-    paths = filter(None, map(node_directory, writable_mounts(service.spec.task)))
-    return [path for path in paths if "{{" not in path and not is_system_path(path) and not map_engine_path(path)]
+def _gathering_paths(service: StackService, locations: PathLocations) -> list[str]:
+    """Return the local directories that keep a service's replicas on one node.
+
+    A project's path with files on several nodes is a checkout of its code. It is treated like a directory that is sent.
+    """
+    checkouts = {bind.source for bind in bind_mounts(service) if bind.relative_source}
+    paths = filter(locations.is_local, bind_sources(service.spec.task))
+    local = {path for path in paths if path not in checkouts or len(locations.nodes_with_files(path)) < 2}
+    return sorted(local.intersection(gathering_mounts(service.spec, local)))
 
 
-def _start_nodes(service: StackService, nodes: Sequence[Node], locations: PathLocations, *, is_new: bool) -> set[str]:
+def _start_nodes(
+    service: StackService, nodes: Sequence[Node], locations: PathLocations, *, is_new: bool, is_gathered: bool
+) -> set[str]:
     """Return the nodes that have all of a service's directories; empty if no node is known to lack one.
 
-    A single replica's directory may have been filled by hand, so a node where it is empty counts as lacking it.
+    The directory of a single replica, or of gathered ones, may have been filled by hand. So a node where it is empty
+    counts as lacking it.
     """
-    spec, written = service.spec, _written_directories(service)
+    spec, written = service.spec, written_directories(service.spec.task)
     sources = {*(bind.source for bind in bind_mounts(service)), *written} - locations.forbidden
     having = {node_id for node_id, found in locations.found.items() if sources <= found}
-    if is_single_replica(spec) and spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
+    if is_gathered or (is_single_replica(spec) and spec.task.placement.volume_affinity is not VolumeAffinity.NONE):
         eligible = {node.id for node in eligible_nodes(spec, nodes)}
         for filled in map(locations.nodes_with_files, written):
             having = having & filled if having & filled & eligible else having
@@ -76,12 +93,6 @@ def _start_nodes(service: StackService, nodes: Sequence[Node], locations: PathLo
     # A node that has not responded may have the paths, and the service's data.
     having |= {node.id for node in nodes if node.id not in locations.found and not (is_new and node.is_ready)}
     return having & listed_in(service.spec, START_NODES_LABEL) or having  # an adoption has chosen a node already
-
-
-def _is_local(bind: BindMount, locations: PathLocations) -> bool:
-    """Return whether a source is a local directory on every node that has it. A file server may itself be a node."""
-    holders = [node_id for node_id, found in locations.found.items() if bind.source in found]
-    return bool(holders) and all(bind.source in locations.local.get(node_id, ()) for node_id in holders)
 
 
 def _notes(binds: Sequence[BindMount], nodes: Sequence[Node], locations: PathLocations) -> Iterator[str]:

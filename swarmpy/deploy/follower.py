@@ -212,7 +212,8 @@ class DeployFollower:
             self._listener.set_row(name, name, "failed, rolled back" if is_back else "failed", is_done=True)
         logs = {name: watcher.first_log for name, watcher in self._watchers.items()}
         message = await explain_failure(self._listener.console, self._client, deploy, self._data, logs)
-        return SwarmError(error.code, message, retryable=False)
+        hints = (line for name in run.failed if name in self._watchers for line in self._watchers[name].exit_hint())
+        return SwarmError(error.code, "\n".join((message, *hints)), retryable=False)
 
 
 def _has_more_to_change(deploy: StackDeploy) -> bool:

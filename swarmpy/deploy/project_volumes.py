@@ -9,6 +9,7 @@ The first row that applies to a path of the project decides:
     a directory above it has a volume                                       a subpath of that volume
     it has files here, or no service writes to it                           no volume
     a node has the path or the Compose project, or cannot tell              a bind mount, or refused
+    it is outside the project, and another stack has a volume for it        refused
     otherwise                                                               a new volume
 
 `bind_mounts.py` handles the paths that get no volume. The managers refuse a new volume if the service has data
@@ -20,19 +21,22 @@ from __future__ import annotations
 import asyncio
 import os
 import shlex
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from swarmpy.client import SecretFilter
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.packing.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts
 from swarmpy.deploy.packing.project_files import Project, find_content, printable
 from swarmpy.deploy.packing.project_volumes import ProjectVolume, ProjectVolumePlan, looks_like_file, path_below
 from swarmpy.model.deploys.adoption import Survey, SurveyQuery
+from swarmpy.model.placement.shared_volumes import are_nested
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, archives, writable_archives
-from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount
 from swarmpy.model.storage.host_paths import PathLocations
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.workload.update_defaults import is_database
 
 if TYPE_CHECKING:
@@ -40,6 +44,8 @@ if TYPE_CHECKING:
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.workload.service import Service
+
+_INIT_DIRECTORY: Final = "/docker-entrypoint"
 
 
 async def plan_project_volumes(
@@ -63,6 +69,15 @@ class _Directory:
         return [bind for bind in self.binds if not bind.mount.read_only]
 
 
+def _new_volumes_note(names: Mapping[str, str]) -> str:
+    """Return the note on the paths that become volumes. `names` has each path's volume."""
+    becomes = "becomes an empty volume" if len(names) == 1 else "become empty volumes"
+    return (
+        f"{join_words(list(names))} {becomes} ({', '.join(names.values())}); files that you put there on this machine "
+        "are not sent: add or edit files with `swarmpy service cp`, or mount a node's directory by its absolute path"
+    )
+
+
 class _VolumePlanner:
     def __init__(self, client: Client, request: DeployRequest, existing: Sequence[Service]) -> None:
         self._client, self._request, self._existing = client, request, existing
@@ -75,6 +90,8 @@ class _VolumePlanner:
         self._survey, self._locations = Survey(), PathLocations()
         self._nodes: Sequence[Node] = ()
         self._sent_paths: Collection[str] = ()
+        self._other_volumes: dict[str, Mount] = {}  # other stacks' project volumes, by path
+        self._new_volumes: dict[str, str] = {}
 
     async def plan(self) -> ProjectVolumePlan:
         directories = await asyncio.to_thread(lambda: list(self._read_directories())) if self._binds else []
@@ -85,6 +102,7 @@ class _VolumePlanner:
                 self._report(directory, volume)
                 self._volume_names.add(volume.name)
         self._plan_nested(directories)
+        self._plan.notes += [_new_volumes_note(self._new_volumes)] if self._new_volumes else []
         return self._plan
 
     def _read_directories(self) -> Iterator[_Directory]:
@@ -114,6 +132,11 @@ class _VolumePlanner:
             self._locations = await client.host_paths.locate(stack, empty)
             parts = await client.secrets.list(SecretFilter(labels={STACK_LABEL: stack, ARCHIVE_LABEL: ""}))
             self._sent_paths = {part.spec.labels[ARCHIVE_LABEL] for part in parts}
+        if any(self._project.display(source).startswith("../") for source in empty):
+            others = (listed.service for listed in await client.services.list() if listed.service.stack != stack)
+            mounts = (mount for service in others for mount in service.spec.task.container.mounts)
+            paths_of = ((mount.labels.get(PROJECT_PATH_LABEL, ""), mount) for mount in mounts)
+            self._other_volumes = {path: mount for path, mount in paths_of if path.startswith("../")}
 
     def _choose(self, directory: _Directory) -> ProjectVolume | None:
         source = directory.source
@@ -138,6 +161,8 @@ class _VolumePlanner:
             return "has no files on this machine, but an earlier deploy has sent some"
         if not directory.exists and any(map(looks_like_file, directory.binds)):
             return "does not exist, and looks like a forgotten file: if it is a directory, create it"
+        if not directory.exists and any(bind.target.startswith(_INIT_DIRECTORY) for bind in directory.binds):
+            return "does not exist, so the service would start without its init scripts: add them, or remove the mount"
         return ""
 
     def _why_not_new(self, source: str) -> str:
@@ -146,6 +171,14 @@ class _VolumePlanner:
         is_looked_up = source not in self._locations.forbidden
         if census.having:
             return f"is on {abbreviate(census.having)}, but not where the service would run"
+        path = self._project.display(source)
+        for other_path, mount in () if options.start_empty else self._other_volumes.items():
+            if are_nested(path, other_path):
+                return (
+                    f"would be a new volume, while stack {mount.labels.get(STACK_LABEL)} has the volume {mount.source} "
+                    f"for {other_path}: to share that one, declare it as an external volume; if the data is meant to "
+                    "be separate, add --start-empty"
+                )
         for node in () if options.start_empty else self._nodes:
             has_responded = node.id in self._locations.found if is_looked_up else node.is_ready
             if not has_responded or node.id in self._survey.failed:
@@ -175,10 +208,7 @@ class _VolumePlanner:
             return
         path = self._project.display(directory.source)
         if volume.name not in self._volume_names:
-            self._plan.notes.append(
-                f"{path} becomes a volume, which starts empty; to fill it later, run "
-                f"`swarmpy volume import {volume.name} DIRECTORY`"
-            )
+            self._new_volumes[path] = volume.name
         elif directory.content:
             name, bind = printable(directory.content), directory.writers[0]
             entry = bind.edit(f"{path}/{name}", f"{bind.target}/{name}", read_only=True)

@@ -160,6 +160,7 @@ class DeployRequest:
     directories: frozenset[str] = frozenset()
     empty_directories: frozenset[str] = frozenset()
     is_protected: bool = True  # COMPAT(0.10.0): see `Cluster.awaits_protections`
+    is_finalized: bool = True  # COMPAT(0.10.0): no upgrade from 0.8.0 is under way
 
 
 async def read_request(

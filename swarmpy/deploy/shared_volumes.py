@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import combinations
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -11,13 +12,18 @@ import msgspec
 from swarmpy.client import TaskFilter
 from swarmpy.compose.shared_volumes import GroupReview, global_readers
 from swarmpy.deploy.state import task_nodes
+from swarmpy.model.cluster.constraints import spread_key
+from swarmpy.model.deploys.adoption import SurveyQuery
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
+    are_nested,
     peak_tasks,
     shareable_mounts,
     shareable_volumes,
     sharing_services,
+    split_volume_problem,
+    split_volumes,
     stays_spread,
     total_reservations,
 )
@@ -30,6 +36,8 @@ if TYPE_CHECKING:
     from swarmpy.compose.diagnostics import StackDiagnostics
     from swarmpy.compose.order import StackService
     from swarmpy.deploy.listener import MessageListener
+    from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster.node import Node
     from swarmpy.model.placement.shared_volumes import SharingServices
     from swarmpy.model.workload.service import Service
 
@@ -37,27 +45,27 @@ if TYPE_CHECKING:
 async def check_shared_volumes(
     listener: MessageListener,
     client: Client,
+    request: DeployRequest,
     services: Sequence[StackService],
     existing: Sequence[Service],
     found: StackDiagnostics,
-    directories: Collection[str],
-    *,
-    is_protected: bool,
 ) -> dict[str, dict[str, str]]:
-    """Warn about services that share a volume but will not run on the same node.
+    """Warn about services that share a volume but will not run on the same node, or refuse them if it is new.
 
     Return, by service name, the labels to add so that the scheduler keeps such services together.
 
     Args:
         services: the stack's services, with their specs as the managers would store them.
-        directories: the bind mount sources that are directories on the nodes' own disks.
     """
-    specs = [service.spec for service in services]
-    groups = sharing_services(specs, await _shared_directories(client, specs, existing, directories))
+    specs, is_protected = [service.spec for service in services], request.is_protected
+    directories = await _shared_directories(client, request, specs, existing)
     readers = list(global_readers(specs))
-    if not groups and not readers:
+    if not readers and not sharing_services(specs, directories):
         return {}
     nodes = await client.nodes.list()
+    groups = sharing_services(specs, directories, nodes if request.is_finalized else ())
+    if request.is_finalized:  # COMPAT(0.10.0)
+        await _refuse_split_volumes(client, request, services, existing, nodes, found)
     available = colocation.available_nodes(nodes)
     warnings = [
         (reader.name, text)
@@ -94,16 +102,62 @@ def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) 
     return replace(stack, services=[labeled(service) for service in stack.services])
 
 
+def without_node_preferences(request: DeployRequest) -> DeployRequest:
+    """Return the request without `spread: node.id` and `spread: node.hostname`.
+
+    COMPAT(0.10.0): the client of 0.8.0 drops these preferences, and its managers would replace the tasks for them.
+    """
+
+    def stripped(service: StackService) -> StackService:
+        task = service.spec.task
+        preferences = tuple(filter(spread_key, task.placement.preferences))
+        task = msgspec.structs.replace(task, placement=msgspec.structs.replace(task.placement, preferences=preferences))
+        return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
+
+    return replace(request, desired=replace(request.desired, services=list(map(stripped, request.desired.services))))
+
+
+async def _refuse_split_volumes(
+    client: Client,
+    request: DeployRequest,
+    services: Sequence[StackService],
+    existing: Sequence[Service],
+    nodes: Sequence[Node],
+    found: StackDiagnostics,
+) -> None:
+    """Refuse services that begin to share a volume although their constraints keep them apart.
+
+    Services that have used it already keep their copies, also after `stack rm`.
+    """
+    deployed = {(service.name, volume) for service in existing for volume in shareable_volumes(service.spec)}
+    users = [service for service in services if shareable_volumes(service.spec)]
+    for other, service in combinations(users, 2):
+        for volume in split_volumes(service.spec, other.spec, nodes):
+            new = [one for one in (service, other) if (one.spec.name, volume) not in deployed]
+            if len(new) == 2:
+                query = SurveyQuery(request.name, (), (), {volume: ()})
+                new = [] if volume in (await client.adoptions.survey(query)).in_use else new
+            if new and new[0].node is not None and not found.has_error_at(path := f"services.{new[0].short}"):
+                partner = other if new[0] is service else service
+                found.error(new[0].node, path, split_volume_problem(volume, partner.spec.name))
+
+
 async def _shared_directories(
-    client: Client, specs: Sequence[ServiceSpec], existing: Sequence[Service], directories: Collection[str]
+    client: Client, request: DeployRequest, specs: Sequence[ServiceSpec], existing: Sequence[Service]
 ) -> set[str]:
-    """Return the directories that a replicated service writes to, and that no service uses on several nodes yet."""
-    mounts = (shareable_mounts(spec.task, directories) for spec in specs if not spec.mode.kind.is_global)
+    """Return the directories with files that a replicated service writes, unless one uses them on several nodes."""
+    directories = request.directories
+    mounts = [shareable_mounts(spec.task, directories) for spec in specs if not spec.mode.kind.is_global]
     written = {path for own in mounts for path, mount in own.items() if path in directories and not mount.read_only}
+    if request.is_finalized:
+        written = {path for path in directories if any(are_nested(path, other) for other in written)}
+    else:  # COMPAT(0.10.0)
+        written = {path for path in written if sum(path in own for own in mounts) > 1}
     for service in existing:
         if peak_tasks(service.spec) > 1 and not written.isdisjoint(shareable_volumes(service.spec, written)):
             tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))
-            written = {path for path in written if not stays_spread(service.spec, tasks, path)}
+            spread = [path for path in written if stays_spread(service.spec, tasks, path)]
+            written = {path for path in written if not any(are_nested(path, other) for other in spread)}
     return written
 
 

@@ -138,6 +138,7 @@ def control_servicer(
         *parts,
         lambda: find_issues(store.view(), {}, clock.now()).issues,
         dict,
+        options.pop("find_paths", unavailable),
         **options,
     )
 

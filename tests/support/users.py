@@ -140,7 +140,7 @@ async def access_api():
         guarded = GuardedStore(store, (check_roles, check_changes, check_quotas), (partial(track_deploys, clock),))
         callers = CallerInterceptor(store, clock, harness.read_barrier, None, lambda _: None)
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), callers))
-        control = control_servicer(guarded, clock, random_bytes, store)
+        control = control_servicer(guarded, clock, random_bytes, store, find_paths=harness.find_paths)
         control_pb2_grpc.add_ControlServicer_to_server(control, server)
         access_pb2_grpc.add_AccessServicer_to_server(AccessServicer(guarded, clock, random_bytes), server)
         deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(guarded, clock, random_bytes), server)

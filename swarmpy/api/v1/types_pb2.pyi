@@ -2754,6 +2754,7 @@ class Service(_message.Message):
     HAS_ACKNOWLEDGED_PROTECTIONS_FIELD_NUMBER: _builtins.int
     SENT_DIRECTORIES_FIELD_NUMBER: _builtins.int
     KEPT_PORTS_FIELD_NUMBER: _builtins.int
+    HAS_REMOTE_DATABASE_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2768,6 +2769,7 @@ class Service(_message.Message):
     """while a deploy tests its stack without it"""
     had_good_verdict: _builtins.bool
     has_acknowledged_protections: _builtins.bool
+    has_remote_database: _builtins.bool
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2861,10 +2863,11 @@ class Service(_message.Message):
         has_acknowledged_protections: _builtins.bool = ...,
         sent_directories: _abc.Iterable[Global___SentDirectory] | None = ...,
         kept_ports: _abc.Iterable[_builtins.int] | None = ...,
+        has_remote_database: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015

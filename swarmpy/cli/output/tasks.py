@@ -27,6 +27,7 @@ from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.reports.task_waits import TaskWait, find_waits
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.spec.service_spec import TaskSpec
@@ -141,7 +142,7 @@ class TaskListing:
             if service.spec.backup is not None:
                 reason += "; to restore it, see `swarmpy alert issues`"
             paths = {normalize_source(mount.source) for mount in mounts if not is_system_path(mount.source)}
-            if any(service.waits_for(mount, paths) for mount in mounts):
+            if gathering_mounts(service.spec, paths) or any(service.waits_for(mount, paths) for mount in mounts):
                 reason += f"; to start without that data, run `swarmpy service abandon-data {service.name}.{task.slot}`"
             return reason
         is_held = service.member_wait is not None and task.slot in service.member_wait.held

@@ -19,6 +19,7 @@ from swarmpy.deploy.adopt_compose.guards import docker_names
 from swarmpy.deploy.packing.bind_mounts import BindMount, bind_mounts
 from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.model.deploys import adoption as model
+from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
@@ -181,11 +182,13 @@ class _Planner:
                 container = replace(
                     container, own_data=tuple(file for file in container.own_data if not file.startswith(f"{path}/"))
                 )
-        self._plan_new_volumes(container, mounts)
+        self._plan_new_volumes(service.spec, container, mounts)
         if slot == 1:
             self._compare_variables(service, container)
 
-    def _plan_new_volumes(self, container: model.ComposeContainer, mounts: Mapping[str, Mount]) -> None:
+    def _plan_new_volumes(
+        self, spec: ServiceSpec, container: model.ComposeContainer, mounts: Mapping[str, Mount]
+    ) -> None:
         """Plan the volumes that the stack mounts but the old container did not.
 
         Each such volume is filled with the files that the container has at the volume's mount point.
@@ -199,11 +202,14 @@ class _Planner:
                 unsaved = [path for path in unsaved if path not in inside]
             elif hidden := self._directory_at(container, target):
                 self._add(model.DataCopy(new.source, hidden, new.labels), hidden)
-        if unsaved:
-            self._plan.warnings.append(
-                f"container {container.name} has {join_words(unsaved)} among its own files, which are NOT copied: to "
-                f"keep that data, first mount a named volume at {posixpath.dirname(unsaved[0].rstrip('/'))} in the "
-                "file; it will hide the files that later images have there"
+        problem = f"container {container.name} has {join_words(unsaved)} among its own files" if unsaved else ""
+        if unsaved and has_disposable_data(spec):
+            self._plan.warnings.append(f"{problem}, which are NOT copied")
+        elif unsaved:
+            self._plan.errors.append(
+                f"{problem}, which would be left behind: to have that data copied, mount a named volume at "
+                f"{posixpath.dirname(unsaved[0].rstrip('/'))} in the file; it will hide the files that later images "
+                "have there. If the data is not needed, set `x-swarmpy.volume_affinity: prefer`"
             )
 
     def _directory_at(self, container: model.ComposeContainer, target: str) -> str:

@@ -10,6 +10,7 @@ from swarmpy.deploy.rollout.failure import describe_serving, find_culprit, next_
 from swarmpy.deploy.rollout.notices import NoticeTracker
 from swarmpy.deploy.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.rollout_progress import is_update_open
@@ -52,6 +53,7 @@ class RolloutWatcher:
         self.state, service = wait.state, wait.state.service
         self.name, self.is_changed = service.name, is_changed
         self.first_log: list[str] = []
+        self._spec, self._has_exits = service.spec, False
         self._show, self._stage_lines = show or self._show_stage, set[str]()
         self._verb = _choose_verb(service, rollback=rollback)
         self._unreported_hook = service.spec_version if service.hook_state is not HookState.SUCCEEDED else 0
@@ -121,6 +123,7 @@ class RolloutWatcher:
 
     async def _explain(self) -> list[str]:
         """Return the lines to print after the rollout's error. They describe the state after any automatic rollback."""
+        self._has_exits |= bool(self.state.rollout().last_exits)
         culprit, is_rolled_back = find_culprit(self.state.rollout()), self.state.is_rolled_back
         lines = await recall_cause(self._client, self.state.rollout()) if is_rolled_back else []
         log = await quote_task(self._client, self.name, culprit) if culprit else []
@@ -133,7 +136,12 @@ class RolloutWatcher:
             lines.append(await describe_serving(self._listener.console, self._client, rollout))
         verdict = rollout.service.current_verdict
         has_next_step = verdict is not None and verdict.message and rollout.progress.failure.endswith(verdict.message)
-        return [*lines, *([] if has_next_step else [next_step(rollout)]), *one_off_hint(rollout)]
+        return [*lines, *([] if has_next_step else [next_step(rollout)]), *one_off_hint(rollout), *self.exit_hint()]
+
+    def exit_hint(self) -> list[str]:
+        """Return a line with the edit if replicas of the watched spec have exited, and share their files."""
+        hint = shared_files_hint(self._spec) if self._has_exits or self.state.rollout().last_exits else ""
+        return [f"Note: {hint}."] if hint else []
 
     async def _wait_for_rollback(self) -> list[str]:
         """Wait for the automatic rollback, and return a line on its failure, if any."""

@@ -45,6 +45,7 @@ class Condition(enum.StrEnum):
     UPDATE_WAITING = "update_waiting"
     MEMBER_AWAITED = "member_awaited"
     DATA_LEFT_BEHIND = "data_left_behind"
+    DATA_SPLIT = "data_split"
     DATA_MISSING = "data_missing"
     UNSAVED_FILES = "unsaved_files"
     FILES_DIFFER = "files_differ"

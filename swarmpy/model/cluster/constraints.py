@@ -195,7 +195,7 @@ def get_node_value(key: str, node: Node) -> str | None:
 
 
 PER_NODE_KEYS: Final = ("node.id", "node.hostname")
-"""Keys for which a `spread=` preference is redundant, because tasks are spread across nodes by default."""
+"""Keys for which a `spread=` preference asks only for the default: tasks on different nodes, even if they have data."""
 
 
 def spread_key(text: str) -> str:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import PurePosixPath
@@ -17,9 +18,9 @@ from swarmpy.model.deploys.renames import is_per_service
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, archive_digest, archives, mounted_files, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.states import MountType, VolumeAffinity, enum_name
 from swarmpy.model.storage.engines import is_scratch
-from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.image_volumes import image_volume_name
 from swarmpy.model.storage.mounts import is_per_task, node_directory, normalize_path, writable_mounts
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
@@ -40,14 +41,14 @@ class Storage:
         return self.mount is None or PROJECT_PATH_LABEL in self.mount.labels
 
 
-def storage_by_target(spec: ServiceSpec) -> dict[str, Storage]:
+def storage_by_target(spec: ServiceSpec, service_id: str = "") -> dict[str, Storage]:
     """Return a spec's mounts and sent files. An anonymous volume has the name of its image volume."""
     container, found = spec.task.container, {}
     for number, mount in enumerate(container.mounts):
         target, named = normalize_path(mount.target), mount
         if mount.type is MountType.VOLUME and not mount.source:
             stack = spec.labels.get(STACK_LABEL, "")
-            named = replace(mount, source=volume_name(stack, spec.name, target), labels={STACK_LABEL: stack})
+            named = replace(mount, source=image_volume_name(spec, target, service_id), labels={STACK_LABEL: stack})
         found[target] = Storage(
             target, named, mount.read_only, f"task.container.mounts[{number}]", _identity(spec, named)
         )
@@ -57,14 +58,14 @@ def storage_by_target(spec: ServiceSpec) -> dict[str, Storage]:
     return found
 
 
-def replaced_mounts(before: ServiceSpec, spec: ServiceSpec) -> Iterator[tuple[Mount, Storage]]:
+def replaced_mounts(before: ServiceSpec, spec: ServiceSpec, service_id: str = "") -> Iterator[tuple[Mount, Storage]]:
     """Yield each volume or directory of `before` in whose place `spec` has other storage, unless that is deliberate.
 
     Mounting it at another path, or removing its line, is deliberate. So is everything in `_is_deliberate`.
     """
     if has_disposable_data(before) or has_disposable_data(spec):
         return
-    earlier, storage = storage_by_target(before), storage_by_target(spec)
+    earlier, storage = storage_by_target(before, service_id), storage_by_target(spec, service_id)
     unchanged = {path for path, new in storage.items() if path in earlier and earlier[path].identity == new.identity}
     changed = {path: new for path, new in storage.items() if path not in unchanged}
     moved = {new.identity for new in changed.values()}
@@ -111,6 +112,7 @@ def _is_deliberate(before: ServiceSpec, spec: ServiceSpec, old: Mount, new: Stor
     if new.mount.source == old.source and not is_per_service(old):
         return not new.is_from_project  # the file names another subpath
     is_own = new.mount.source.startswith(f"{before.labels.get(STACK_LABEL)}_") and STACK_LABEL in new.mount.labels
+    is_own |= STACK_LABEL not in before.labels  # outside a stack, no volume is declared as external
     return not is_own or bool(new.mount.driver or new.mount.driver_options)
 
 
@@ -120,7 +122,15 @@ def _identity(spec: ServiceSpec, mount: Mount) -> tuple[object, ...]:
 
 
 def keeping_edit(stack: str, mount: Mount) -> str:
-    """Return the edit with which a stack file in any directory gets this mount of a volume or a node's directory."""
+    """Return the edit with which a stack file in any directory gets this mount of a volume or a node's directory.
+
+    Without a stack, return the flag of `service update` instead.
+    """
+    if not stack:
+        subpath = mount.options.get("subpath")
+        fields = f"type={enum_name(mount.type)},src={mount.source},dst={mount.target}"
+        flag = f"--mount-add {shlex.quote(fields + (f',volume-subpath={subpath}' if subpath else ''))}"
+        return f"use `{flag}`{', with its earlier driver and options' if mount.driver or mount.driver_options else ''}"
     key = mount.source
     if mount.type is MountType.VOLUME:
         key = "-".join(re.findall(r"\w+", mount.source.removeprefix(f"{stack}_")))

@@ -3,25 +3,39 @@
 Sharing is transitive: if `app` shares `media` with `nginx`, and `nginx` shares `certs` with `certbot`, all three form
 one group.
 
-Within a stack, a directory of a node counts as a volume that is named by its path. A spec does not show whether a path
-is such a directory, so callers pass the paths that are as `directories`.
+The replicas of one service are *gathered* on one node for the same reason, unless the service asks to spread.
+
+Within a stack, a directory of a node counts as a volume that is named by its path, and shares its files with the paths
+inside it. A spec does not show whether a path is such a directory, so callers pass the paths that are as `directories`.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
+from itertools import combinations_with_replacement, product
 from typing import Final
 
+from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.spec.service_spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, VolumeAffinity
+from swarmpy.model.storage.engines import is_in_disposable
 from swarmpy.model.storage.image_volumes import is_replica_volume
-from swarmpy.model.storage.mounts import is_on_one_node, normalize_source
+from swarmpy.model.storage.mounts import (
+    is_on_one_node,
+    is_single_replica,
+    is_system_path,
+    local_mounts,
+    normalize_path,
+    normalize_source,
+)
+from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.update_defaults import occupies_node_ports
 
 GROUP_LABEL: Final = "swarmpy.shared-volumes"
 """A service label that lists the volumes shared within its group: the services linked by common local volumes.
@@ -37,7 +51,13 @@ The label matters only until the group has data or tasks.
 For a service outside any group, it lists the nodes that have the service's bind mounts, or that have the Compose
 project which the service replaces.
 """
+LOCAL_PATHS_LABEL: Final = "swarmpy.local-paths"
+"""A label with the directories that all replicas of a service write to, and that are on the nodes' own disks.
+
+Without it, the managers would learn that only after they have spread the replicas.
+"""
 MAX_START_NODES: Final = 10
+SPREAD_EDIT: Final = "`x-swarmpy.volume_affinity: none` (--volume-affinity)"
 
 
 @dataclass(frozen=True)
@@ -71,25 +91,150 @@ def shareable_volumes(spec: ServiceSpec, directories: Collection[str] = ()) -> t
     return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task, directories))
 
 
-def sharing_services(specs: Sequence[ServiceSpec], directories: Collection[str] = ()) -> list[SharingServices]:
-    """Return the groups of two or more services that share local volumes. Each group keeps the order of `specs`."""
-    users: defaultdict[str, list[int]] = defaultdict(list)
+def asks_to_spread(spec: ServiceSpec) -> bool:
+    """Return whether a service's settings show that its replicas are meant to have separate data on several nodes."""
+    placement = spec.task.placement
+    return (
+        placement.volume_affinity in (VolumeAffinity.NONE, VolumeAffinity.PREFER)
+        or bool(placement.max_replicas or placement.preferences)
+        or avoids(spec, spec)
+        or any(".Task.Slot" in mount.source for mount in local_mounts(spec.task) if holds_data(mount))
+    )
+
+
+def holds_data(mount: Mount) -> bool:
+    """Return False for a mount of logs, caches or a system path, whose copies on several nodes may differ."""
+    is_system = mount.type is MountType.BIND and is_system_path(normalize_source(mount.source))
+    return not is_system and not is_in_disposable(f"{normalize_path(mount.target)}/")
+
+
+def common_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
+    """Return, by source, the local mounts whose data several replicas write to and expect to see alike."""
+    if spec.mode.kind.is_global or is_single_replica(spec):
+        return {}
+    written = [mount for mount in local_mounts(spec.task) if holds_data(mount)]
+    sources = {normalize_source(mount.source): mount for mount in written}
+    shareable = shareable_mounts(spec.task, directories) if sources and not asks_to_spread(spec) else {}
+    return {source: mount for source, mount in sources.items() if source in shareable}
+
+
+def gathering_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
+    """Return the `common_mounts` that keep a service's replicas on one node, unless they are spread already."""
+    return {} if occupies_node_ports(spec) else common_mounts(spec, directories)
+
+
+def bind_sources(task: TaskSpec) -> set[str]:
+    return {normalize_source(mount.source) for mount in task.container.mounts if mount.type is MountType.BIND}
+
+
+def are_nested(source: str, other: str) -> bool:
+    """Return whether two sources show common files: they are equal, or one is a directory that contains the other."""
+    return f"{source}/".startswith(f"{other}/") or f"{other}/".startswith(f"{source}/")
+
+
+def avoids(spec: ServiceSpec, other: ServiceSpec) -> bool:
+    """Return whether a service has the constraint `service!=other`."""
+    rules = map(constraints.parse, spec.task.placement.constraints)
+    return any(rule.key == constraints.SERVICE and rule.sign == "!=" and rule.holds(other.name) for rule in rules)
+
+
+def are_kept_apart(spec: ServiceSpec, other: ServiceSpec, nodes: Collection[Node]) -> bool:
+    """Return whether the constraints of two services give each of them some nodes, but never the same one."""
+    if not nodes or not (spec.task.placement.constraints or other.task.placement.constraints):
+        return False
+    own, others = (
+        {node.id for node in nodes if explain_placement_mismatch(placement, node) is None}
+        for placement in (spec.task.placement, other.task.placement)
+    )
+    return avoids(spec, other) or avoids(other, spec) or (bool(own and others) and own.isdisjoint(others))
+
+
+def split_volumes(spec: ServiceSpec, other: ServiceSpec, nodes: Collection[Node]) -> list[str]:
+    """Return the volumes with data that two services mean to share, but cannot because of their constraints."""
+    if any(one.mode.kind.is_global or asks_to_spread(one) for one in (spec, other)):
+        return []
+    own, others = shareable_mounts(spec.task), shareable_mounts(other.task)
+    volumes = [
+        volume
+        for volume in sorted(own.keys() & others.keys())
+        if any(holds_data(mount) and not mount.read_only for mount in (own[volume], others[volume]))
+    ]
+    return volumes if volumes and are_kept_apart(spec, other, nodes) else []
+
+
+def split_volume_problem(volume: str, other: str) -> str:
+    return (
+        f"shares volume {volume} with {other}, but their constraints keep them on different nodes, so they would see "
+        "different files: give them constraints that one node meets, or put the volume on a file server; if each is "
+        "meant to have its own data, give each its own volume"
+    )
+
+
+def gathering_note(spec: ServiceSpec, source: str) -> str:
+    """Return what it means that the replicas of a service are gathered because of `source`."""
+    return (
+        f"all {_count(spec)} replicas of {spec.name} run on one node, because they write to {source_label(source)}, "
+        f"and they wait for that node if it fails; to spread them, use a volume on a file server, or set {SPREAD_EDIT} "
+        "if their files may differ"
+    )
+
+
+def separate_data_edit(mount: Mount) -> str:
+    """Return the edit that gives each replica its own data in place of a common mount."""
+    name = "NAME" if mount.type is MountType.BIND else mount.source
+    return (
+        f"run one replica, or give each its own volume, named `{name}-{{{{.Task.Slot}}}}`, or its own node, with "
+        "`max_replicas_per_node: 1` (--replicas-max-per-node)"
+    )
+
+
+def shared_files_hint(spec: ServiceSpec) -> str:
+    """Return advice for replicas that exit, perhaps because another one has locked their files; empty if none can."""
+    mounts = gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL)) if peak_tasks(spec) > 1 else {}
+    for source, mount in mounts.items():
+        return (
+            f"the replicas of {spec.name} write to the same files in {source_label(source)}, and if the program needs "
+            f"them to itself, {separate_data_edit(mount)}"
+        )
+    return ""
+
+
+def _count(spec: ServiceSpec) -> int:
+    return spec.mode.total_completions if spec.mode.kind.is_job else peak_tasks(spec)
+
+
+def sharing_services(
+    specs: Sequence[ServiceSpec], directories: Collection[str] = (), nodes: Collection[Node] = ()
+) -> list[SharingServices]:
+    """Return the groups of two or more services that share local volumes. Each group keeps the order of `specs`.
+
+    Services that are kept apart on `nodes` do not share a path, since each has its own node's directory.
+    """
+    groups: list[tuple[set[int], set[str]]] = []
+    for members, volumes in _links(specs, directories, nodes):
+        for group in [group for group in groups if not members.isdisjoint(group[0])]:
+            groups.remove(group)
+            members, volumes = members | group[0], volumes | group[1]
+        groups.append((members, volumes))
+    return [
+        SharingServices(tuple(specs[number] for number in sorted(members)), tuple(sorted(volumes)))
+        for members, volumes in sorted(groups, key=lambda group: min(group[0]))
+    ]
+
+
+def _links(
+    specs: Sequence[ServiceSpec], directories: Collection[str], nodes: Collection[Node]
+) -> Iterator[tuple[set[int], set[str]]]:
+    """Yield the positions of services that see common files, with the sources through which they do."""
+    users: defaultdict[str, set[int]] = defaultdict(set)
     for number, spec in enumerate(specs):
         for volume in shareable_volumes(spec, directories):
-            users[volume].append(number)
-    shared = {volume: numbers for volume, numbers in users.items() if len(numbers) > 1}
-    groups = []
-    while shared:
-        members: set[int] = set()
-        volumes, pending = [], [next(iter(shared))]
-        while pending:
-            if (volume := pending.pop()) in shared:
-                volumes.append(volume)
-                new = set(shared.pop(volume)) - members
-                members |= new
-                pending += (name for number in new for name in shareable_volumes(specs[number], directories))
-        groups.append(SharingServices(tuple(specs[number] for number in sorted(members)), tuple(sorted(volumes))))
-    return groups
+            users[volume].add(number)
+    yield from ((found, {name}) for name, found in users.items() if len(found) > 1 and name not in directories)
+    for path, other_path in combinations_with_replacement([path for path in users if path in directories], 2):
+        for first, second in product(users[path], users[other_path]) if are_nested(path, other_path) else ():
+            if first != second and not are_kept_apart(specs[first], specs[second], nodes):
+                yield {first, second}, {path, other_path}
 
 
 def stays_spread(spec: ServiceSpec, tasks: Iterable[Task], directory: str) -> bool:
@@ -105,7 +250,7 @@ def stays_spread(spec: ServiceSpec, tasks: Iterable[Task], directory: str) -> bo
 
 
 def listed_in(spec: ServiceSpec, label: str) -> frozenset[str]:
-    """Return the items of `GROUP_LABEL` or `START_NODES_LABEL`; empty if the service lacks that label."""
+    """Return the items of one of this module's labels; empty if the service lacks that label."""
     return frozenset(filter(None, spec.labels.get(label, "").split(",")))
 
 

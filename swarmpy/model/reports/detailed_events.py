@@ -70,7 +70,7 @@ def overlap_action(
     if after.iteration and has_result and any(task.iteration == after.iteration for task in started):
         outcome = "completed" if after.state is TaskState.COMPLETE else "failed"
         return "late-result", f"it {outcome} while its node was unreachable; its retry decides the run's result"
-    if service.spec.at_most_one or service.spec.mode.kind.is_global or peak_tasks(service.spec) != 1:
+    if service.at_most_one or service.spec.mode.kind.is_global or peak_tasks(service.spec) != 1:
         return None
     overlap_s = after.status_at - min((task.ready_since or task.status_at for task in started), default=math.inf)
     if overlap_s < MIN_OVERLAP_S:

@@ -75,7 +75,7 @@ def find_waits(
     waits = []
     for task, node in sorted(silent, key=lambda pair: pair[0].slot_id):
         data = SlotData.REQUIRED if (has_data(task) if has_data else is_tied) else SlotData.NONE
-        ruling = rule_on_task(service.spec, task, node, now, data=data)
+        ruling = rule_on_task(service, task, node, now, data=data)
         is_replaceable = bool(task.slot or task.iteration)  # no other node could run a global service's task
         # With `at_most_one`, the replacement cannot start, so the old task is awaited even if it is no longer wanted.
         is_awaited = latest.get(task.slot_id) is task or ruling.fate is TaskFate.AWAITS_CONFIRMATION

@@ -1,5 +1,6 @@
 """The result of looking for the sources of bind mounts on the nodes."""
 
+from collections.abc import Set
 from typing import Final
 
 from swarmpy.model.base import Model
@@ -38,3 +39,13 @@ class PathLocations(Model, frozen=True):
         """Return the ids of the nodes that have a path, and have not found it empty."""
         having = (node_id for node_id, found in self.found.items() if path in found)
         return {node_id for node_id in having if path not in self.empty.get(node_id, ())}
+
+    def is_local(self, path: str) -> bool:
+        """Return whether a path is a local directory on every node that has it. A file server may itself be a node."""
+        holders = [node_id for node_id, found in self.found.items() if path in found]
+        return bool(holders) and all(path in self.local.get(node_id, ()) for node_id in holders)
+
+    def without_files(self, paths: Set[str]) -> frozenset[str]:
+        """Return those of the requested paths in which no node has files; none if no node has responded."""
+        examined = paths - self.forbidden if self.found else ()
+        return frozenset(path for path in examined if not self.nodes_with_files(path))

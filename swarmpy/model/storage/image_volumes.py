@@ -1,7 +1,7 @@
 """Image volumes: the `VOLUME` paths of a service's image, and its anonymous volumes, where they hold data. Pure.
 
 Docker Swarm gives each task new anonymous volumes, so `image: postgres` starts empty after every restart. Here,
-each replica of a stack's service gets a named volume there instead:
+each replica of a service gets a named volume there instead:
 
     the node      has the image, and reports its task's `unnamed_data_paths`; the task waits
     the leader    adds them to `Service.image_volumes`, and their mounts to the task's version
@@ -9,6 +9,10 @@ each replica of a stack's service gets a named volume there instead:
 
 From then on they are ordinary local volumes, with claims, moves and backups. The user's spec never has these mounts,
 and they do not count when templates are compared.
+
+Outside a stack, their names depend on the service's id, so a service that is removed and created again starts empty,
+as with `docker rm` and `docker run`. Functions that return names therefore take `service_id`, which a stack's service
+does not need.
 
 The Redis 8 image saves data but has no `VOLUME`. The leader therefore adds its data path (`engine_volumes`) itself,
 when a service is created or changed.
@@ -50,8 +54,7 @@ def can_keep_volumes(spec: ServiceSpec) -> bool:
     """
     overlaps = spec.update.order is UpdateOrder.START_FIRST or spec.release.has_canary
     return (
-        STACK_LABEL in spec.labels
-        and spec.task.runtime is Runtime.CONTAINER
+        spec.task.runtime is Runtime.CONTAINER
         and not spec.mode.kind.is_job
         and spec.task.placement.volume_affinity is not VolumeAffinity.NONE
         and (not overlaps or _is_ready_made_replica(spec))
@@ -91,36 +94,36 @@ def engine_volumes(spec: ServiceSpec) -> list[str]:
     return [path for path in unnamed_data_paths(spec.task, paths) if path in paths] if paths else []
 
 
-def inherited_paths(spec: ServiceSpec, paths: Iterable[str]) -> tuple[str, ...]:
+def inherited_paths(spec: ServiceSpec, paths: Iterable[str], service_id: str = "") -> tuple[str, ...]:
     """Return the `VOLUME` paths in `paths` whose automatic volumes (image volumes) carry over to a new spec.
 
     A volume that the spec mounts by name is left out, because it is now an ordinary volume.
     """
-    stack, sources = spec.labels.get(STACK_LABEL, ""), {mount.source for mount in spec.task.container.mounts}
-    return tuple(path for path in paths if volume_name(stack, spec.name, path) not in sources)
+    sources = {mount.source for mount in spec.task.container.mounts}
+    return tuple(path for path in paths if image_volume_name(spec, path, service_id) not in sources)
 
 
-def with_image_volumes(spec: ServiceSpec, paths: Iterable[str]) -> ServiceSpec:
+def with_image_volumes(spec: ServiceSpec, paths: Iterable[str], service_id: str = "") -> ServiceSpec:
     """Return the spec with an automatic named volume at each of `paths` that has no mount or only an anonymous one."""
-    task = add_image_volumes(spec.task, spec, paths)
+    task = add_image_volumes(spec.task, spec, paths, service_id)
     return spec if task is spec.task else replace(spec, task=task)
 
 
-def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str]) -> TaskSpec:
+def add_image_volumes(task: TaskSpec, owner: ServiceSpec, paths: Iterable[str], service_id: str = "") -> TaskSpec:
     """Return a task template with a named volume (an image volume) for each of the image's `VOLUME` paths in `paths`.
 
     An anonymous volume at the same path stays in the list. The new mount follows it and takes its place.
     """
     if not paths or owner.task.placement.volume_affinity is VolumeAffinity.NONE:
         return task
-    stack = owner.labels.get(STACK_LABEL, "")
+    stack_label = {STACK_LABEL: owner.labels[STACK_LABEL]} if STACK_LABEL in owner.labels else {}
     mounts = {normalize_path(mount.target): mount for mount in task.container.mounts}
     option = {_OPTION: "true" if _is_ready_made_replica(owner) else _MERGE}
     added = []
     for path in sorted(set(paths).difference(archives(task.container))):
         mount = mounts.get(path, Mount(type=MountType.VOLUME, target=path))
         if _is_anonymous(mount):
-            source, labels = volume_name(stack, owner.name, path), mount.labels | {STACK_LABEL: stack}
+            source, labels = image_volume_name(owner, path, service_id), mount.labels | stack_label
             added.append(replace(mount, source=source, labels=labels, options=mount.options | option))
     return _with_mounts(task, (*task.container.mounts, *added)) if added else task
 
@@ -187,6 +190,11 @@ def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
         normalize_path(mount.target): named(mount) for mount in task.container.mounts if not is_sent_volume(mount)
     }
     return _with_mounts(task, tuple(mounts.values()))
+
+
+def image_volume_name(spec: ServiceSpec, path: str, service_id: str = "") -> str:
+    """Return the name of the first replica's image volume at a path."""
+    return volume_name(spec.labels.get(STACK_LABEL, service_id), spec.name, path)
 
 
 def volume_name(stack: str, service: str, path: str) -> str:

@@ -22,8 +22,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence
 from swarmpy.model.old_formats import node_absence
-from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
 JOB_WAIT_S: Final = 300.0
@@ -83,17 +83,17 @@ def may_run_tasks(node: Node | None) -> bool:
     return node is not None and ((absence := node_absence(node)) is None or absence.cause is not AbsenceCause.OFF)
 
 
-def awaits_confirmation(spec: ServiceSpec | None, task: Task, node: Node | None) -> bool:
+def awaits_confirmation(service: Service | None, task: Task, node: Node | None) -> bool:
     """Return whether an `at_most_one` task may still run on a down node, so that it must not be replaced yet.
 
-    `spec` is None if the task's service was removed.
+    `service` is None if it was removed.
     """
-    is_only_copy = task.at_most_one if spec is None else spec.at_most_one
+    is_only_copy = task.at_most_one if service is None else service.at_most_one
     return is_only_copy and node is not None and node.is_down and _may_run(task, node)
 
 
 def rule_on_task(
-    spec: ServiceSpec,
+    service: Service,
     task: Task,
     node: Node | None,
     now: float,
@@ -106,7 +106,6 @@ def rule_on_task(
     The task must not have been reported as stopped.
 
     Args:
-        spec: the spec of the task's service.
         node: the task's node; None if that was removed.
         now: the Unix time.
         is_needed: the service needs this replica: its other replicas are all unreachable, or are failing requests.
@@ -117,13 +116,13 @@ def rule_on_task(
         return FateDecision(TaskFate.LOST)
     if (absence := node_absence(node)) is None:
         return UNAFFECTED
-    if awaits_confirmation(spec, task, node):
+    if awaits_confirmation(service, task, node):
         return FateDecision(TaskFate.AWAITS_CONFIRMATION)
     if data is not SlotData.NONE:
         return FateDecision(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
     if not _may_run(task, node):
         return FateDecision(TaskFate.REPLACEABLE)
-    if spec.mode.kind.is_job:
+    if service.spec.mode.kind.is_job:
         return _wait(TaskFate.AWAITS_RESULT, absence, JOB_WAIT_S, now)
     if task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
         return _wait(TaskFate.AWAITS_NETWORK, absence, NETWORK_WAIT_S, now)

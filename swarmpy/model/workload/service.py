@@ -153,6 +153,7 @@ class Service(Model, frozen=True):
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
         `sent_directories`: `manager/volumes/sent_directories.py`. The API sets their `is_acknowledged`.
+        `has_remote_database` (feature level 13): `manager/volumes/single_writers.py`.
         `release`, `member_wait`, `verdict`: the orchestrator.
         `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
         `baseline`: whoever writes `spec_version`. A rollback clears it.
@@ -197,6 +198,12 @@ class Service(Model, frozen=True):
     has_acknowledged_protections: bool = False
     sent_directories: tuple[SentDirectory, ...] = ()
     kept_ports: tuple[int, ...] = ()
+    has_remote_database: bool = False
+
+    @property
+    def at_most_one(self) -> bool:
+        """Whether two tasks must never run at once: the spec says so, or both would write to one database."""
+        return self.spec.at_most_one or self.has_remote_database
 
     @property
     def effective_spec(self) -> ServiceSpec:
@@ -307,7 +314,7 @@ class Service(Model, frozen=True):
 
         `directories` has the bind mount sources that are known to be directories on a node's own disk.
         """
-        spec = with_image_volumes(self.spec, self.image_volumes)
+        spec = with_image_volumes(self.spec, self.image_volumes, self.id)
         is_default = is_kept_by_default(spec, mount, directories)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
         return is_required and mount in local_mounts(spec.task)

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-from swarmpy.model.cluster.constraints import SERVICE, parse
+from swarmpy.model.cluster.constraints import SERVICE, parse, spread_key
 from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport
 from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE
 from swarmpy.model.spec.service_spec import FileReference, Mount, Placement, ServiceSpec, TaskSpec
@@ -31,7 +31,7 @@ def task_template(task: TaskSpec, ports: Iterable[ServicePort]) -> Template:
     }
     distribution = Placement(
         constraints=tuple(sorted(text for text in task.placement.constraints if parse(text).key == SERVICE)),
-        preferences=task.placement.preferences,
+        preferences=tuple(filter(spread_key, task.placement.preferences)),
         max_replicas=task.placement.max_replicas,
         strategy=task.placement.strategy,
     )

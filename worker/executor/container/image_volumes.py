@@ -111,7 +111,7 @@ class ImageVolumes:
 
         # A new service has no named volume for the image's VOLUME path yet. Use the name that the volume will get,
         # since a removed service may have left its data under that name.
-        (source, part), stack = directory.location, task.version.labels.get(STACK_LABEL, "")
+        (source, part), stack = directory.location, task.version.labels.get(STACK_LABEL, task.service_id)
         source = source or volume_name(stack, task.version.name, directory.path)
         mount = directory.mounts[POSTGRES_HOME]
         if "subpath" in mount.options or (host_path(source) / part / POSTGRES.marker).exists():

@@ -20,7 +20,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.spec.swarm_image import is_swarm_image
-from swarmpy.model.storage.image_volumes import merges_new_files, volume_name
+from swarmpy.model.storage.image_volumes import is_image_volume, merges_new_files, volume_name
 from swarmpy.model.storage.mounts import backed_up_mounts, normalize_path
 from swarmpy.model.workload.hook import is_hook_job, owner_name
 from swarmpy.util.trees import iter_names, remove_tree
@@ -244,7 +244,8 @@ class VolumeRefiller:
             VolumeFiles(
                 data, data.with_name(f"origin-{key}.json"), files.root / f"listing-{key}.json", files.image_id()
             ),
-            is_refilled=name.startswith(volume_name(version.labels.get(STACK_LABEL, ""), service, path)),
+            is_refilled=is_image_volume(mount)
+            or name.startswith(volume_name(version.labels.get(STACK_LABEL, version.service_id), service, path)),
             merges=merges_new_files(mount) or is_swarm_image(version.task.container.image),
         )
 

@@ -1,0 +1,83 @@
+"""The rules that give a well-known database with one replica only one writer.
+
+    a second server would start       so
+    in an update or as a canary       `without_overlap` stores the spec with stop-first, and without a canary
+    on another node, in a partition   `Service.has_remote_database` gives the service `at_most_one`
+
+The second row concerns only data on a file server, since a replica with local data waits for its node anyway. The
+volume affinities `prefer` and `none` declare the data disposable, and turn both rules off.
+"""
+
+from __future__ import annotations
+
+from msgspec.structs import replace
+
+from swarmpy.manager.store.protections import awaits_finalization
+from swarmpy.manager.store.store import Store
+from swarmpy.manager.store.tables import CLUSTERS, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.watch import Watch
+from swarmpy.manager.volumes.location import claims_by, newest_first
+from swarmpy.manager.volumes.replica_data import is_remote
+from swarmpy.model.deploys.single_writers import has_remote_database, is_single_database
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.states import UpdateOrder
+from swarmpy.model.workload.service import Service
+
+
+def without_overlap(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return a single database's spec without the settings that start its next task beside the old one."""
+    is_start_first = UpdateOrder.START_FIRST in (spec.update.order, spec.rollback.order)
+    if not (is_start_first or spec.release.has_canary) or not is_single_database(spec):
+        return spec
+    if awaits_finalization(view):  # COMPAT(0.10.0)
+        return spec
+    return replace(
+        spec,
+        update=replace(spec.update, order=UpdateOrder.STOP_FIRST),
+        rollback=replace(spec.rollback, order=UpdateOrder.STOP_FIRST),
+        release=replace(spec.release, canary_tasks=0, canary_ratio=0.0, canary_weight=0.0, promote_after_s=0.0),
+    )
+
+
+def overlap_notes(view: StoreView, spec: ServiceSpec) -> list[str]:
+    """Return a note if `without_overlap` changes a spec."""
+    if without_overlap(view, spec) is spec:
+        return []
+    return [
+        f"{spec.name} is a database, so it is updated with stop-first and without a canary: two servers would corrupt "
+        "its files; if its data is disposable, set `x-swarmpy.volume_affinity: none` (--volume-affinity)"
+    ]
+
+
+def with_remote_database(view: StoreView, service: Service) -> Service:
+    """Return the service with `has_remote_database` up to date; the same object if it already is."""
+    is_found = False
+    if service.spec.task.container.mounts and is_single_database(service.spec):
+        claims = newest_first(claims_by(view, "service", service.name.casefold()))
+        newest = {claim.source: claim for claim in reversed(claims)}
+        remote = {source for source, claim in newest.items() if claim.is_known_remote or is_remote(view, source)}
+        is_found = has_remote_database(service.effective_spec, remote)
+    is_found &= not awaits_finalization(view)  # COMPAT(0.10.0)
+    return service if service.has_remote_database == is_found else replace(service, has_remote_database=is_found)
+
+
+async def mark_remote_databases(store: Store, watch: Watch) -> None:
+    """Keep `Service.has_remote_database` up to date. `watch` must cover the cluster, services and volume claims."""
+
+    def mark(tx: Transaction, service_id: str) -> None:
+        if (service := tx.get(SERVICES, service_id)) and (marked := with_remote_database(tx, service)) is not service:
+            tx.update(SERVICES, marked)
+
+    services = list(store.view().all(SERVICES))
+    while True:
+        view = store.view()
+        await store.update_each([one.id for one in services if with_remote_database(view, one) is not one], mark)
+        commits = [await watch.next(), *watch.drain()]
+        view = store.view()
+        names = {row.after.name.casefold() for commit in commits for row in commit.changes_to(SERVICES) if row.after}
+        names.update(row.after.service for commit in commits for row in commit.changes_to(VOLUME_CLAIMS) if row.after)
+        services = [service for name in sorted(names) for service in view.find(SERVICES, "name", name)]
+        if any(CLUSTERS in commit.tables for commit in commits):  # COMPAT(0.10.0): an upgrade may have been finalized
+            services = list(view.all(SERVICES))
