@@ -5,7 +5,7 @@ import json
 import pytest
 import pytest_asyncio
 
-from tests.support.load import HttpLoad
+from tests.support.load import CLIENTS, SLOW_EVERY, HttpLoad
 from tests.support.swarm import WHOAMI, Swarm
 
 pytestmark = [
@@ -65,6 +65,48 @@ async def test_no_request_fails_while_a_route_moves_or_its_service_is_renamed(sw
         assert (await deploy(swarm, "r", service("a") | service("b", route))).status == 0
         assert (await deploy(swarm, "r", service("c", route), "--prune")).status == 0
     assert (load.outcome.failures, "c" in load.outcome.versions) == ([], True)
+    await swarm.manager.cli("stack", "rm", "r")
+
+
+@pytest.mark.needs("haproxy")
+@pytest.mark.parametrize("is_admitted", [False, True])
+async def test_a_restricted_path_moves_between_slow_services_and_back(swarm, is_admitted):
+    def service(name, *routes, **keys):
+        command = ["sh", "-c", 'sleep 2; exec "$$@"', "sh", *WHOAMI]
+        environment = {"VERSION": name, "PATH": "/usr/bin:/bin"}
+        return {
+            name: {"command": command, "environment": environment, "deploy": FAST, "x-swarmpy": {"routes": routes}}
+            | keys
+        }
+
+    async def is_served():
+        return [node.is_current for node in (await swarm.client.routes.list()).nodes] == [True]
+
+    async def is_back():
+        routes = (await swarm.client.routes.list()).routes
+        return [(route.service_name, route.ready_tasks) for route in routes if route.spec.path == "/slow"] == [
+            ("m_api", 1)
+        ]
+
+    await swarm.manager.cli("swarm", "update", "--route-http-port", "8000", "--route-https-port", "8443")
+    allowed = "0.0.0.0/0" if is_admitted else "203.0.113.0/24"
+    spa, path = service("spa", "load:7000,tls=off"), f"load/slow:7000,tls=off,allow={allowed}"
+    assert (await deploy(swarm, "m", spa | service("api", path))).status == 0
+    await swarm.until(is_served, what="the routes are served")
+    front = service("front", path, depends_on={"api": {"condition": "service_healthy"}})
+    with HttpLoad("new", [f"{swarm.manager.address}:8000"]) as load:
+        moved = await deploy(swarm, "m", spa | service("api", stop_grace_period="5s") | front)
+        assert moved.status == 0, moved.err
+        await swarm.manager.cli("stack", "rollback", "m")
+        await swarm.until(is_back, what="the path is back")
+    await swarm.manager.cli("stack", "rm", "m")
+    outcome = load.outcome
+    of_path = outcome.requests - outcome.answers["1/spa"]
+    assert abs(of_path - outcome.requests / SLOW_EVERY) <= CLIENTS, "the shorter path's service has responded"
+    if is_admitted:
+        assert (outcome.failures, outcome.versions) == ([], {"spa", "api", "front"})
+    else:
+        assert outcome.failed == of_path and all("403" in failure for failure in outcome.failures)
 
 
 async def test_the_managers_finish_or_undo_a_deploy_that_its_client_has_left(swarm):

@@ -4,6 +4,7 @@
 27. A deploy that stops a task, a listener or a response does not succeed, and ends in time.
 28. After either, one whole release runs: each service serves its image, and the stack's own proxy responds.
     A migration runs once without a restart policy, and is not retried after its deploy has failed.
+    A route that moves between two services has a ready task at all times.
 
 In some deploys, one node fails every new task of the services without data. The rules hold all the same.
 """
@@ -28,6 +29,7 @@ from tests.sim.production.stack_releases import APP, Releases, service
 from tests.sim.production.worker import SLOW_START_S, START_FAULTS
 
 PROXY_PORT = 8081
+DOCS_HOST = "docs.example"
 MIGRATION = f"{APP}_migrate"
 JOB = ServiceMode(kind=ModeKind.REPLICATED_JOB, max_concurrent=1, total_completions=1)
 DEADLINE_S = 2 * SLOW_START_S + 120
@@ -81,6 +83,8 @@ class Release(NamedTuple):
     worker_fate: str = ""
     migration_fate: str = "-quits"
     migration_restart: RestartCondition = RestartCondition.NONE
+    docs: tuple[str, str] = ("docs", "manual")  # the first has the route
+    docs_fate: str = ""
 
     @property
     def services(self) -> list[DesiredService]:
@@ -91,6 +95,14 @@ class Release(NamedTuple):
             migration(self.number, self.migration_fate, self.migration_restart, after=["db"]),
             service(self.web, self.number, fate=self.web_fate, host="app.example", volume="media", healthy=["migrate"]),
             worker(self.number, self.worker_fate),
+            service(
+                self.docs[0],
+                self.number,
+                fate=self.docs_fate,
+                host=DOCS_HOST,
+                healthy=self.docs[1:] * (self.number % 2),
+            ),
+            service(self.docs[1], self.number),
         ]
 
     def changes(self) -> tuple[dict[str, dict], dict[str, dict]]:
@@ -107,6 +119,7 @@ class Release(NamedTuple):
                 "api_fate": "-slowserver",
             },
             "a renamed site": {"web": web},
+            "a route that moves to a slow service": {"docs": self.docs[::-1], "docs_fate": "-slowready"},
         }
         mistakes = {
             "a backend on loopback": {"api_fate": "-loopback"},
@@ -118,6 +131,8 @@ class Release(NamedTuple):
             "a migration that keeps failing": {"migration_fate": "-crash", "migration_restart": RestartCondition.ANY},
             "a site that crashes": {"web_fate": "-latecrash"},
             "a renamed site that crashes": {"web": web, "web_fate": "-crash"},
+            "a route that moves to a service that crashes": {"docs": self.docs[::-1], "docs_fate": "-crash"},
+            "a route that moves while the site crashes": {"docs": self.docs[::-1], "web_fate": "-latecrash"},
         }
         return good, mistakes
 
@@ -132,7 +147,7 @@ class Stacks:
         assert (await self._app.deploy(*self._running.services)).result is DeployResult.SUCCEEDED
 
     async def deploy(self) -> None:
-        base = self._running._replace(number=self._model.next_number() + 1, api_fate="-server")
+        base = self._running._replace(number=self._model.next_number() + 1, api_fate="-server", docs_fate="")
         good, mistakes = base.changes()
         name, changes = self._rng.choice([*good.items(), *mistakes.items()])
         release = base._replace(**changes)
@@ -165,6 +180,9 @@ class Stacks:
         while self._app.latest.is_active:
             assert cluster.clock.now() < deadline, f"rule 27: the deploy still {self._app.latest.run.waits_for}"
             await cluster.wait(self._rng.choice([0.5, 3, 12]))
+            if cluster.entry_node is not None:
+                service_id, _ = cluster.entry_node.routes[DOCS_HOST]
+                assert any(cluster.responders(service_id, 8000)), f"rule 28: {DOCS_HOST} has no ready task"
             if self._rng.random() < 0.15:
                 self._model.log.append(f"   {cluster.clock.now():.1f} a new leader")
                 await cluster.elect_leader()
