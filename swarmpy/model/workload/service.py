@@ -208,7 +208,7 @@ class Service(Model, frozen=True):
     @property
     def effective_spec(self) -> ServiceSpec:
         """The spec plus the volumes for its image's `VOLUME` paths and the swarm's defaults. Never store this spec."""
-        spec = with_image_volumes(self.spec, self.image_volumes)
+        spec = with_image_volumes(self.spec, self.image_volumes, self.id)
         return with_safe_defaults(spec, has_clients=bool(self.kept_ports)) if self.has_safe_defaults else spec
 
     @property
