@@ -1,0 +1,137 @@
+"""Keeps what tasks write alike in the trees of two versions that run side by side. The functions block.
+
+The trees share their files through hard links, so a write to an existing file shows in both at once. Only new, renamed
+and deleted files need work. A third tree, the *ancestor*, links to the files as they were after the last pass. It shows
+which side has changed a name, and keeps inode numbers from being reused. A name that both sides have changed is left
+alone, until one of the trees is retired.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import os
+import posixpath
+import stat
+import struct
+from collections.abc import Container
+from typing import BinaryIO, Final
+
+from swarmpy.model.storage.engines import SQLITE_HEADER
+from swarmpy.model.storage.written_files import is_process_file
+from swarmpy.worker.volume.sent.merge import database_of
+from swarmpy.worker.volume.sent.tree import Tree
+
+_MISSING: Final = 0
+_DIRECTORY: Final = None
+_CHANGED_MEANWHILE: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
+_WAL_VERSION_OFFSET: Final = 18
+_SQLITE_SHARED_LOCK: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0x40000002, 510, 0)
+
+
+def synchronize(first: Tree, second: Tree, ancestor: Tree, private: Container[str]) -> None:
+    """Apply each tree's changes to the other. `private` has the paths at which their versions of the project differ."""
+    trees, pending, deleted = (first, second, ancestor), [""], []
+    while pending:
+        directory = pending.pop()
+        listings = [tree.entries(directory) for tree in trees]
+        if listings[0] == listings[1] == listings[2]:
+            pending += (posixpath.join(directory, name) for name, inode in listings[0].items() if inode is _DIRECTORY)
+            continue
+        for name in sorted({name for listing in listings for name in listing}):
+            path = posixpath.join(directory, name)
+            one, other, before = (listing.get(name, _MISSING) for listing in listings)
+            with contextlib.suppress(*_CHANGED_MEANWHILE):  # the next pass sees the change
+                if path in private and one != other:
+                    pending += [path] if not one and not other else []
+                    if before:
+                        ancestor.remove(path)
+                elif _DIRECTORY not in (one, other):
+                    _synchronize_file(first, second, ancestor, path, (one, other, before))
+                elif before is _DIRECTORY or before in (one, other) or not (one or other):
+                    if before is _DIRECTORY and one != other:
+                        deleted.append(path)
+                    elif before is not _DIRECTORY:
+                        _add_directory(*((first, second) if one is _DIRECTORY else (second, first)), ancestor, path)
+                    pending.append(path)
+    for path in reversed(deleted):
+        for tree in trees:
+            if (status := tree.status(path)) is not None and stat.S_ISDIR(status.st_mode):
+                tree.remove(path)
+
+
+def _add_directory(source: Tree, other: Tree, ancestor: Tree, path: str) -> None:
+    if _inode(other, path) == _inode(ancestor, path):  # the directory has replaced a file
+        other.remove(path)
+    ancestor.remove(path)
+    for tree in (other, ancestor):
+        tree.copy_directories(source, path)
+
+
+def _synchronize_file(first: Tree, second: Tree, ancestor: Tree, path: str, inodes: tuple[int | None, ...]) -> None:
+    one, other, before = inodes
+    if one == other == before:
+        return
+    if before is _DIRECTORY:
+        ancestor.remove(path, recursive=True)
+        before = _MISSING
+    if one == other:
+        source, target = first, None
+    elif before in (one, other):
+        source, target = (first, second) if other == before else (second, first)
+    elif _MISSING in (one, other):  # a new file beats a deletion
+        source, target = (first, second) if one else (second, first)
+    else:
+        return
+    status = source.status(path)
+    if target is not None:
+        if status is not None and not _is_shareable(source, target, path, status):
+            return
+        if _inode(target, path) not in (_MISSING, _inode(ancestor, path)):
+            return  # a task has replaced it since the listing
+    for tree in filter(None, (target, ancestor)):
+        if status is None:
+            tree.remove(path)
+        else:
+            tree.link(source, path)
+
+
+def _is_shareable(source: Tree, target: Tree, path: str, status: os.stat_result) -> bool:
+    """Return False for a file that would mislead the tasks of the other tree.
+
+    A rollback journal would outlast its transaction there, and SQLite would then undo that transaction.
+    """
+    if is_process_file(posixpath.basename(path), status.st_mode, status.st_size) and not stat.S_ISSOCK(status.st_mode):
+        return False
+    if (database := database_of(path)) == path or not _inode(source, database) or not source.is_database(database):
+        return True
+    return not path.endswith("-journal") and _inode(source, database) == _inode(target, database)
+
+
+def _inode(tree: Tree, path: str) -> int:
+    status = tree.status(path)
+    return _MISSING if status is None else status.st_ino
+
+
+def hold_write_ahead_log(tree: Tree, path: str) -> BinaryIO | None:
+    """Keep the write-ahead log of an SQLite database in place until the result is closed; None if it uses none.
+
+    The last connection to close deletes the log, and the next one creates it again. In two trees, that would give one
+    database two logs. So this takes the lock that an open connection has, and creates the files to be linked.
+    """
+    header = tree.read(path, _WAL_VERSION_OFFSET + 1)
+    if not header.startswith(SQLITE_HEADER) or header[_WAL_VERSION_OFFSET:] != b"\2":
+        return None
+    with tree.pinned(path) as (pinned, status), contextlib.ExitStack() as opened:
+        if not stat.S_ISREG(status.st_mode):
+            return None
+        file = opened.enter_context(pinned.open("rb"))
+        try:
+            fcntl.fcntl(file, fcntl.F_OFD_SETLK, _SQLITE_SHARED_LOCK)
+        except (BlockingIOError, PermissionError):  # a task has the database to itself
+            return None
+        for suffix in ("-wal", "-shm"):
+            with contextlib.suppress(FileExistsError):
+                tree.create(path + suffix, status.st_mode, b"", (status.st_uid, status.st_gid))
+        opened.pop_all()
+        return file

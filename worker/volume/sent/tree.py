@@ -1,0 +1,253 @@
+"""File operations in a directory that containers may change at any time. All of them block, and raise OSError.
+
+No path is trusted, and no symbolic link is followed: each component is opened separately.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import posixpath
+import shutil
+import stat
+from collections import deque
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Final, Self
+
+from swarmpy.model.storage.engines import SQLITE_HEADER
+from swarmpy.model.storage.written_files import FileKind, classify
+from swarmpy.util.archive.file_tree import MAX_BYTES
+from swarmpy.util.trees import remove_tree
+from swarmpy.worker.volume.sent.merge import Content
+
+_DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
+_NEW_FILE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
+_TEMPORARY: Final = ".swarmpy.tmp"
+_ABSENT: Final = (FileNotFoundError, NotADirectoryError)
+
+
+class Tree:
+    """An open directory. Paths are relative to it. Use an instance for one operation, since it caches a directory."""
+
+    def __init__(self, directory: Path | str, parent: int | None = None) -> None:
+        self._root = os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent)
+        self._cached: tuple[str, int] | None = None
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._forget()
+        os.close(self._root)
+
+    def subtree(self, path: str) -> Tree:
+        parent, name = self._locate(path)
+        return Tree(name, parent)
+
+    def _forget(self) -> None:
+        if self._cached is not None:
+            os.close(self._cached[1])
+            self._cached = None
+
+    def _directory(self, path: str) -> int:
+        """Return a directory's descriptor, which is valid until the next call."""
+        if not path:
+            return self._root
+        if self._cached is None or self._cached[0] != path:
+            descriptor = os.dup(self._root)
+            for name in path.split("/"):
+                try:
+                    child = os.open(_checked(name), _DIRECTORY_FLAGS, dir_fd=descriptor)
+                finally:
+                    os.close(descriptor)
+                descriptor = child
+            self._forget()
+            self._cached = (path, descriptor)
+        return self._cached[1]
+
+    def _locate(self, path: str) -> tuple[int, str]:
+        parent, _, name = path.rpartition("/")
+        return self._directory(parent), _checked(name)
+
+    def status(self, path: str) -> os.stat_result | None:
+        try:
+            parent, name = self._locate(path)
+            return os.lstat(name, dir_fd=parent)
+        except OSError as error:
+            if isinstance(error, _ABSENT) or error.errno == errno.ENAMETOOLONG:
+                return None
+            raise
+
+    def entries(self, directory: str) -> dict[str, int | None]:
+        """Return the inode of each name in a directory, or None for a subdirectory. A missing directory is empty."""
+        self._forget()
+        try:
+            with os.scandir(self._directory(directory)) as found:
+                return {entry.name: None if entry.is_dir(follow_symlinks=False) else entry.inode() for entry in found}
+        except _ABSENT:
+            return {}
+
+    def files_below(self, path: str, enters: Callable[[str], bool] = bool) -> Iterator[str]:
+        """Yield everything but directories below a path, level by level. `enters` selects the subdirectories."""
+        pending = deque([path])
+        while pending:
+            directory = pending.popleft()
+            for name, inode in self.entries(directory).items():
+                below = posixpath.join(directory, name)
+                if inode is not None:
+                    yield below
+                elif enters(below):
+                    pending.append(below)
+
+    @contextlib.contextmanager
+    def pinned(self, path: str) -> Iterator[tuple[Path, os.stat_result]]:
+        """Yield a path that keeps naming the same file, whatever happens to `path`, and the file's status."""
+        parent, name = self._locate(path)
+        descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
+        try:
+            yield Path(f"/proc/self/fd/{descriptor}"), os.fstat(descriptor)
+        finally:
+            os.close(descriptor)
+
+    def read(self, path: str, max_bytes: int) -> bytes:
+        """Return the start of a regular file; nothing for any other path."""
+        with contextlib.suppress(*_ABSENT), self.pinned(path) as (pinned, status):
+            if stat.S_ISREG(status.st_mode):
+                with pinned.open("rb") as file:
+                    return file.read(min(max_bytes, status.st_size))
+        return b""
+
+    def content(self, path: str, max_bytes: float = MAX_BYTES) -> Content | None:
+        """Return what is at a path. A file above `max_bytes` gets no digest; by default, no project can have it."""
+        if self.status(path) is None:
+            return None
+        try:
+            with self.pinned(path) as (pinned, status):
+                kind = stat.S_IFMT(status.st_mode)
+                if kind == stat.S_IFLNK:
+                    parent, name = self._locate(path)
+                    return Content(kind, hashlib.sha256(os.fsencode(os.readlink(name, dir_fd=parent))).digest())
+                if kind != stat.S_IFREG or status.st_size > max_bytes:
+                    return Content(kind)
+                with pinned.open("rb", buffering=0) as file:
+                    return Content(kind, hashlib.file_digest(file, "sha256").digest())
+        except _ABSENT:
+            return None
+
+    def is_database(self, path: str) -> bool:
+        is_named_so = classify(f"/{posixpath.basename(path)}") is FileKind.DATABASE
+        return is_named_so or self.read(path, len(SQLITE_HEADER)) == SQLITE_HEADER
+
+    def make_directory(self, path: str, mode: int = 0o700, owner: tuple[int, int] | None = None) -> None:
+        """Create a directory, unless something is at its path."""
+        parent, name = self._locate(path)
+        try:
+            os.mkdir(name, 0o700, dir_fd=parent)
+        except FileExistsError:
+            return
+        _set_access(self._directory(path), mode, owner)
+
+    def copy_directories(self, source: Tree, path: str) -> None:
+        """Create a directory and its parents where they are missing, with the owners and modes that `source` has."""
+        if path and self.status(path) is None and (status := source.status(path)) is not None:
+            self.copy_directories(source, posixpath.dirname(path))
+            self.make_directory(path, stat.S_IMODE(status.st_mode), (status.st_uid, status.st_gid))
+
+    def create(self, path: str, mode: int, data: bytes, owner: tuple[int, int] | None, modified_at: int = 0) -> None:
+        """Create a file or a symbolic link, according to `mode`. Raises FileExistsError."""
+        parent, name = self._locate(path)
+        if stat.S_ISLNK(mode):
+            os.symlink(os.fsdecode(data), name, dir_fd=parent)
+            return
+        descriptor = os.open(name, _NEW_FILE_FLAGS, 0o600, dir_fd=parent)
+        try:
+            while data:
+                data = data[os.write(descriptor, data) :]
+            _set_access(descriptor, stat.S_IMODE(mode), owner)
+            if modified_at:
+                os.utime(descriptor, (modified_at, modified_at))
+        except OSError:
+            os.unlink(name, dir_fd=parent)  # a part of the file would later count as a task's change
+            raise
+        finally:
+            os.close(descriptor)
+
+    def set_time(self, path: str, modified_at: int) -> None:
+        parent, name = self._locate(path)
+        os.utime(name, (modified_at, modified_at), dir_fd=parent, follow_symlinks=False)
+
+    def save(self, path: str, data: bytes, *, is_durable: bool = False) -> None:
+        """Replace a file atomically."""
+        temporary = posixpath.join(posixpath.dirname(path), _TEMPORARY)
+        self.remove(temporary)
+        self.create(temporary, stat.S_IFREG | 0o600, data, None)
+        if is_durable:
+            with self.pinned(temporary) as (pinned, _), pinned.open("rb") as file:
+                os.fsync(file.fileno())
+        self.rename(temporary, path)
+
+    def link(self, source: Tree, path: str) -> None:
+        """Give the file of another tree the same path in this one, in place of any other file."""
+        self.copy_directories(source, posixpath.dirname(path))
+        (source_parent, name), (parent, _) = source._locate(path), self._locate(path)
+        try:
+            os.link(name, name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
+        except FileExistsError:
+            self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))
+            os.link(name, _TEMPORARY, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
+            os.rename(_TEMPORARY, name, src_dir_fd=parent, dst_dir_fd=parent)
+            self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))  # left if both were the same file
+
+    def link_or_copy(self, source: Tree, path: str) -> None:
+        """Like `link`, but a regular file is copied if the trees are on different file systems."""
+        try:
+            self.link(source, path)
+        except OSError as error:
+            if error.errno != errno.EXDEV:
+                raise
+            with source.pinned(path) as (original, status):
+                if stat.S_ISREG(status.st_mode):
+                    self.create(path, status.st_mode, b"", (status.st_uid, status.st_gid))
+                    with self.pinned(path) as (copy, _):
+                        shutil.copyfile(original, copy)
+
+    def rename(self, path: str, new_path: str) -> None:
+        with self.subtree(posixpath.dirname(path)) if "/" in path else Tree(".", self._root) as source:
+            parent, name = self._locate(new_path)
+            os.rename(posixpath.basename(path), name, src_dir_fd=source._root, dst_dir_fd=parent)
+        self._forget()
+
+    def move_in(self, source: Path, path: str) -> None:
+        parent, name = self._locate(path)
+        os.rename(source, name, dst_dir_fd=parent)
+
+    def remove(self, path: str, *, recursive: bool = False) -> None:
+        """Remove what is at a path. Without `recursive`, a directory stays unless it is empty."""
+        if (status := self.status(path)) is None:
+            return
+        parent, name = self._locate(path)
+        try:
+            if not stat.S_ISDIR(status.st_mode):
+                os.unlink(name, dir_fd=parent)
+            elif recursive:
+                remove_tree(Path(f"/proc/self/fd/{parent}/{name}"))
+            else:
+                os.rmdir(name, dir_fd=parent)
+        except OSError as error:
+            if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
+                raise
+
+
+def _checked(name: str) -> str:
+    if name in ("", ".", "..") or "\0" in name:
+        raise FileNotFoundError(errno.ENOENT, "invalid path", name)
+    return name
+
+
+def _set_access(descriptor: int, mode: int, owner: tuple[int, int] | None) -> None:
+    if owner is not None:
+        os.fchown(descriptor, *owner)
+    os.fchmod(descriptor, mode)

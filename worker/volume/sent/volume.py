@@ -1,0 +1,468 @@
+"""The volume of one sent directory on one node. All methods block, and raise OSError.
+
+    _data/files/site/             the *current tree*: the project's files, and what tasks have written among them
+    _data/.swarmpy/N/manifest     the project's files in tree N; `users` beside it has the tasks that mount the tree
+    _data/.swarmpy/N/files/       tree N, unless it is the current one
+    _data/.swarmpy/N/ancestor/    see `sync.py`
+    replaced/TAG/                 the tasks' files that a merge has replaced, until they are in a rescued volume
+
+A tree is a plain directory that all tasks of a version mount, so they see each other's writes. A new version is merged
+into it in place (`merge.py`), unless that would change files under a running task. The tree is then *forked* with hard
+links, and both are synchronized until one has no tasks left and is *retired*:
+
+    event                     trees
+    version 1 starts          1: index.html (v1)
+    it saves an upload        1: index.html (v1), a.jpg
+    a canary starts           1: index.html (v1), a.jpg           2: index.html (v2), a.jpg
+    version 1 saves another   1: index.html (v1), a.jpg, b.jpg    2: index.html (v2), a.jpg, b.jpg
+    version 1 stops                                               2: index.html (v2), a.jpg, b.jpg
+
+Overlay mounts cannot do this, since two of them may not share an upper directory. All state is inside `_data`, so that
+moves and backups carry it along. Users can replace `_data`, so none of it is trusted.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import math
+import os
+import posixpath
+import stat
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator
+from pathlib import Path
+from typing import BinaryIO, Final, TypeVar
+
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from swarmpy.model.storage.sent_directories import CURRENT_TREE
+from swarmpy.model.storage.unsaved_files import with_path
+from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify
+from swarmpy.util.files import sync_file_system
+from swarmpy.worker.volume.sent.manifest import Access, Archive, Manifest
+from swarmpy.worker.volume.sent.merge import (
+    EMPTY_FILE,
+    ProjectFile,
+    TaskChanges,
+    changed_paths,
+    database_of,
+    plan_merge,
+    sidecars,
+)
+from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, synchronize
+from swarmpy.worker.volume.sent.tree import Tree
+from swarmpy.worker.volume.sent.written import WrittenFiles, clear_process_files, search
+
+REPLACED_DIR: Final = "replaced"
+_STATE: Final = ".swarmpy"
+_SCRATCH: Final = f"{_STATE}/scratch"
+_MAX_RECORD_BYTES: Final = 32 * 1024 * 1024
+_MAX_TREES: Final = 64
+_T = TypeVar("_T")
+_log: Final = structlog.get_logger()
+
+
+class User(msgspec.Struct, frozen=True):
+    """A task's mount of a tree."""
+
+    task_id: str
+    service: str
+    archive: str
+    location: str
+    is_writer: bool
+
+
+class SentVolume:
+    """The trees of one volume. The caller runs one method at a time.
+
+    Args:
+        directory: the volume's directory, which has `_data`.
+        start_period: returns the start of a task; None if the node no longer has the task.
+
+    The argument `live` of the methods has the ids of the tasks that may be running.
+    """
+
+    def __init__(self, directory: Path, boot_id: str, start_period: Callable[[str], StartPeriod | None]) -> None:
+        self._directory, self._boot_id, self._start_period = directory, boot_id, start_period
+        self._manifests: dict[int, Manifest] = {}
+        self._users: dict[int, list[User]] = {}
+        self._current = 0
+        self._held_logs: dict[str, BinaryIO] = {}
+        self.written = WrittenFiles()
+
+    @property
+    def task_ids(self) -> set[str]:
+        return {user.task_id for users in self._users.values() for user in users}
+
+    @property
+    def is_forked(self) -> bool:
+        return len(self._manifests) > 1
+
+    def close(self) -> None:
+        while self._held_logs:
+            self._held_logs.popitem()[1].close()
+
+    def load(self) -> None:
+        """Read the volume's state, and finish what was interrupted. A transfer may have replaced the whole volume."""
+        with self._data() as data:
+            data.make_directory(_STATE)
+            data.remove(_SCRATCH, recursive=True)
+            names = (name for name, inode in data.entries(_STATE).items() if inode is None and len(name) < 10)
+            numbers = sorted(int(name) for name in names if name.isascii() and name.isdecimal() and name[0] != "0")
+            numbers = numbers[-_MAX_TREES:]
+            self._manifests = {n: _decode(data, f"{_STATE}/{n}/manifest", Manifest) for n in numbers}
+            self._users = {n: _decode(data, f"{_STATE}/{n}/users", list[User]) for n in numbers}
+            self.written = _decode(data, f"{_STATE}/written", WrittenFiles)
+            self._current = next((n for n in reversed(numbers) if not data.status(f"{_STATE}/{n}/files")), 0)
+            self._ensure_current(data)
+        for number, manifest in self._manifests.items():
+            if manifest.replaced and manifest.merged_in != self._boot_id:
+                with self._tree(number) as tree:
+                    self._save_manifest(number, manifest.recovered(tree))
+
+    def _ensure_current(self, data: Tree) -> None:
+        if not self._current and self._manifests and not data.status(CURRENT_TREE):
+            self._current = max(self._manifests)
+            data.rename(f"{_STATE}/{self._current}/files", CURRENT_TREE)
+        elif not self._current:
+            self._current = max(self._manifests, default=0) + 1
+            data.make_directory(f"{_STATE}/{self._current}")
+            self._manifests[self._current], self._users[self._current] = Manifest(), []
+        data.make_directory(CURRENT_TREE)
+
+    def attach(self, task_id: str, archive: Archive, live: Collection[str]) -> str:
+        """Give a task a tree with its version of an archive. Return the path to mount, relative to `_data`."""
+        self._import_plain_files(archive.location)
+        having = [number for number, manifest in self._manifests.items() if manifest.has(archive)]
+        match = max(having, key=lambda n: (self._is_used(n, [task_id]), n == self._current, n), default=0)
+        if self.is_forked:
+            self.retire_unused(live, keep=match)
+        number = match or self._current
+        if not self._manifests[number].is_ready_for(archive):
+            merged = self._manifests[number].with_archive(archive)
+            if self._would_disturb(number, merged, archive, live):
+                number = self._fork()
+            self._merge(number, merged, archive, live)
+        user = User(task_id, archive.service, archive.name, archive.location, bool(archive.access.directory_mode))
+        others = [other for other in self._users[number] if other != user]
+        if user.is_writer:
+            is_shared = any(other.task_id in live and other.service != user.service for other in others)
+            with self._tree(number) as tree:
+                clear_process_files(tree, user.location, self._manifests[number].files, keeps_live_sockets=is_shared)
+        self._save_users(number, [*others, user])
+        return f"{self._path(number)}/{archive.location}"
+
+    def adopt(self, task_id: str, archive: Archive, move: Callable[[Tree, str], None]) -> str:
+        """Make a tree of a task's private copy, which `move` puts at a path. Return that path, relative to `_data`.
+
+        COMPAT(0.10.0): tasks that started before the upgrade was finalized have such a copy.
+        """
+        number = max(self._manifests) + 1
+        user = User(task_id, archive.service, archive.name, archive.location, is_writer=True)
+        with self._data() as data:
+            for path in ("", "/files", "/ancestor"):
+                data.make_directory(f"{_SCRATCH}{path}")
+            data.rename(_SCRATCH, f"{_STATE}/{number}")
+            self._save_manifest(number, replace(Manifest().with_archive(archive), replaced={}))
+            self._save_users(number, [user])
+            with self._tree(number) as tree:
+                for parent in reversed(Path(archive.location).parents[:-1]):
+                    tree.make_directory(str(parent), 0o755)
+                move(tree, archive.location)
+        if not self._manifests[empty := self._current].layers:
+            self._promote(number)
+            self._retire(empty, ())
+        return f"{self._path(number)}/{archive.location}"
+
+    def detach(self, task_id: str, live: Collection[str], *, will_return: bool) -> None:
+        """Record that a task has stopped. If `will_return`, as after a crash, its version's tree stays for now."""
+        self.refresh()
+        for number, users in self._users.items():
+            if self._is_used(number, [task_id]):
+                self._save_users(number, [user for user in users if user.task_id != task_id])
+        if not will_return and any(self._is_used(number, live) for number in self._users):
+            self.retire_unused(live)
+
+    def refresh(self) -> None:
+        """Search the trees for data, and pass on each tree's changes to the others."""
+        found = WrittenFiles()
+        for number, manifest in self._manifests.items():
+            starts = (self._start_period(user.task_id) for user in self._users[number] if user.is_writer)
+            with self._tree(number) as tree:
+                own = search(tree, manifest.files, list(filter(None, starts)), self.written)
+            for path in own.data:
+                found.data = tuple(with_path(found.data, path))
+            found.databases = sorted({*found.databases, *own.databases})
+            found.has_others |= own.has_others
+            found.settled |= own.settled
+        found.data = tuple(sorted(found.data))
+        if found != self.written:
+            self.written = found
+            with self._data() as data:
+                data.save(f"{_STATE}/written", _encode(found))
+        self.synchronize()
+
+    def synchronize(self) -> None:
+        others = [number for number in self._manifests if number != self._current]
+        if others:
+            self._hold_logs()
+        for number in (*others, *others[:-1]):  # changes travel through the current tree
+            private = changed_paths(self._manifests[self._current].files, self._manifests[number].files)
+            self._synchronize(f"{_STATE}/{number}", private)
+
+    def flush(self) -> None:
+        """Write the files of the latest merges to disk, so that a power cut needs no recovery."""
+        if unflushed := [number for number, manifest in self._manifests.items() if manifest.replaced]:
+            sync_file_system(self._directory / "_data")
+            for number in unflushed:
+                self._save_manifest(number, replace(self._manifests[number], replaced={}, merged_in=""))
+
+    def retire_unused(self, live: Collection[str], keep: int = 0) -> None:
+        """Merge the trees that have no running task into the current one, or into another that is in use."""
+        used = [number for number in self._manifests if number == keep or self._is_used(number, live)]
+        if len(used) == len(self._manifests) or not self.is_forked:
+            return
+        self.refresh()
+        if used and self._current not in used:
+            self._promote(max(used))
+        for number in [number for number in self._manifests if number != self._current and number not in used]:
+            self._retire(number, live)
+
+    def _is_used(self, number: int, task_ids: Collection[str]) -> bool:
+        return any(user.task_id in task_ids for user in self._users[number])
+
+    def _would_disturb(self, number: int, merged: Manifest, archive: Archive, live: Collection[str]) -> bool:
+        """Return whether a merge in place would change the project's files under a running task."""
+        manifest = self._manifests[number]
+        names = {user.archive for user in self._users[number] if user.task_id in live} & manifest.layers.keys()
+        if not names or not (changed := changed_paths(manifest.files, merged.files)):
+            return False
+        return archive.name in names or any(not changed.isdisjoint(manifest.layers[name].paths) for name in names)
+
+    def _fork(self) -> int:
+        """Make a copy of the current tree the new current tree, and return its number."""
+        number = max(self._manifests) + 1
+        self.refresh()
+        self._hold_logs()
+        with self._data() as data:
+            for path in ("", "/files", "/ancestor"):
+                data.make_directory(f"{_SCRATCH}{path}")
+            self._synchronize(_SCRATCH, ())
+            data.save(f"{_SCRATCH}/manifest", _encode(self._manifests[self._current]), is_durable=True)
+            data.rename(_SCRATCH, f"{_STATE}/{number}")
+        self._manifests[number], self._users[number] = self._manifests[self._current], []
+        self._promote(number)
+        return number
+
+    def _promote(self, number: int) -> None:
+        """Make a tree the current one. Containers keep their mounts, which follow a directory that is renamed."""
+        old, new = f"{_STATE}/{self._current}", f"{_STATE}/{number}"
+        with self._data() as data:
+            data.remove(f"{old}/ancestor", recursive=True)
+            data.make_directory(f"{new}/ancestor")
+            data.rename(f"{new}/ancestor", f"{old}/ancestor")
+            data.rename(CURRENT_TREE, f"{old}/files")
+            data.rename(f"{new}/files", CURRENT_TREE)
+        self._current = number
+
+    def _merge(self, number: int, merged: Manifest, archive: Archive, live: Collection[str]) -> None:
+        old, access = self._manifests[number], archive.access
+        with self._tree(number) as tree:
+            plan = plan_merge(old.files, merged.files, tree)
+            self._set_aside(tree, plan.rescued)
+            self._save_manifest(number, merged)
+            for path in plan.removed:
+                tree.remove(path)
+            for path in plan.written:
+                _write(tree, path, merged.files[path], archive)
+            is_shared = any(user.task_id in live for users in self._users.values() for user in users)
+            is_new_user = archive.name not in old.layers or access not in old.layers[archive.name].prepared_for
+            for path in archive.entries.keys() - plan.written:
+                _set_time(tree, path, old.files.get(path), merged.files[path])
+                if is_new_user:
+                    _grant_access(tree, path, access, is_shared=is_shared)
+        self._save_manifest(number, replace(merged, merged_in=self._boot_id))
+
+    def _retire(self, number: int, live: Collection[str]) -> None:
+        """Delete a tree, after its tasks' changes have reached the current tree or have been set aside."""
+        project, kept_project = self._manifests[number].files, self._manifests[self._current].files
+        private = changed_paths(project, kept_project)
+        for _ in range(2):  # a file that has replaced a directory takes two passes
+            self._synchronize(f"{_STATE}/{number}", private)
+        mounted = {user.location for user in self._users[self._current] if user.task_id in live}
+        with self._tree(number) as tree, self._tree(self._current) as kept:
+            changes, kept_changes = TaskChanges(project, tree), TaskChanges(kept_project, kept)
+            lost, moved = [], set[str]()
+            for path in _differences(tree, kept):
+                is_database = changes.is_in_changed_database(path)
+                if not is_database and (not changes.is_changed(path) or changes.content(path) == EMPTY_FILE):
+                    continue
+                is_free = not kept_changes.is_changed(path) and not kept_changes.is_in_changed_database(path)
+                if is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path):
+                    moved.add(path)
+                elif path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path)):
+                    moved.add(path)
+                elif tree.content(path, math.inf) != kept.content(path, math.inf):
+                    lost.append(path)
+            self._set_aside(tree, lost)
+            # A running task may still have the project's database open, and write to it.
+            self._set_aside(kept, [path for path in moved if mounted and kept.status(path) and kept.is_database(path)])
+            for path in sorted(moved):
+                for sidecar in sidecars(path) if tree.is_database(path) else ():
+                    kept.remove(sidecar)
+                kept.link(tree, path)
+            for path, file in kept_project.items():
+                _set_time(kept, path, project.get(path), file)
+        with self._data() as data:
+            data.rename(f"{_STATE}/{number}", _SCRATCH)
+            del self._manifests[number], self._users[number]
+            data.remove(_SCRATCH, recursive=True)
+        if not self.is_forked:
+            self.close()
+
+    def _set_aside(self, tree: Tree, paths: Iterable[str]) -> None:
+        """Link files into a new directory below `replaced/`, apart from logs, caches and files that were before."""
+        with self._data() as data:
+            known = _decode(data, f"{_STATE}/rescued", list[tuple[str, int, int]])
+            found = {path: status for path in paths if (status := tree.status(path)) and _is_worth(path, status)}
+            new = [key for path, status in found.items() if (key := (path, status.st_ino, status.st_mtime_ns)) not in known]
+            if not new:
+                return
+            (directory := self._directory / REPLACED_DIR / f"{time.time_ns():x}").mkdir(parents=True, mode=0o700)
+            with Tree(directory) as replaced:
+                for path, _, _ in new:
+                    replaced.link_or_copy(tree, path)
+            data.save(f"{_STATE}/rescued", _encode(new))
+
+    def _synchronize(self, directory: str, private: Collection[str]) -> None:
+        with self._data() as data:
+            data.make_directory(f"{directory}/ancestor")
+            with (
+                data.subtree(CURRENT_TREE) as current,
+                data.subtree(f"{directory}/files") as other,
+                data.subtree(f"{directory}/ancestor") as ancestor,
+            ):
+                synchronize(current, other, ancestor, private)
+
+    def _hold_logs(self) -> None:
+        for number in self._manifests:
+            with self._tree(number) as tree:
+                for path in self.written.databases:
+                    if path not in self._held_logs and (file := hold_write_ahead_log(tree, path)) is not None:
+                        self._held_logs[path] = file
+
+    def _import_plain_files(self, location: str) -> None:
+        """Move the files that a user has imported at the top of the volume to where tasks see them."""
+        with self._data() as data:
+            names = data.entries("").keys() - {_STATE, CURRENT_TREE, "lost+found"}
+            top = f"{CURRENT_TREE}/{location.partition('/')[0]}"
+            if names and not data.status(top):
+                if names != {location} or data.entries("")[location] is None:
+                    data.make_directory(top, 0o755)
+                for name in names:
+                    data.rename(name, f"{top}/{name}" if data.status(top) else top)
+
+    def _path(self, number: int) -> str:
+        return CURRENT_TREE if number == self._current else f"{_STATE}/{number}/files"
+
+    def _data(self) -> Tree:
+        return Tree((self._directory / "_data").resolve())
+
+    def _tree(self, number: int) -> Tree:
+        with self._data() as data:
+            return data.subtree(self._path(number))
+
+    def _save_manifest(self, number: int, manifest: Manifest) -> None:
+        with self._data() as data:
+            data.save(f"{_STATE}/{number}/manifest", _encode(manifest), is_durable=True)
+        self._manifests[number] = manifest
+
+    def _save_users(self, number: int, users: list[User]) -> None:
+        self._users[number] = [user for user in users if self._start_period(user.task_id) is not None]
+        with self._data() as data:
+            data.save(f"{_STATE}/{number}/users", _encode(self._users[number]))
+
+
+def _write(tree: Tree, path: str, file: ProjectFile, archive: Archive) -> None:
+    """Put a file of the project in place of whatever is at its path."""
+    access = archive.access
+    owner = (access.uid, access.gid) if access.directory_mode or not file.mode & stat.S_IROTH else None
+    if stat.S_ISDIR(file.mode):
+        tree.remove(path)
+        tree.make_directory(path, access.directory_mode or 0o755, owner)
+        return
+    data = archive.entries[path].data
+    try:
+        tree.create(path, file.mode, data, owner, file.modified_at)
+    except FileExistsError:
+        tree.remove(path, recursive=True)
+        tree.create(path, file.mode, data, owner, file.modified_at)
+
+
+def _set_time(tree: Tree, path: str, before: ProjectFile | None, file: ProjectFile) -> None:
+    """Give a file that no task has changed the modification time of the tree's version."""
+    if before is None or before.modified_at == file.modified_at or not stat.S_ISREG(file.mode):
+        return
+    status = tree.status(path)
+    if status is not None and before.digest == file.digest and status.st_mtime_ns == before.modified_at * 10**9:
+        tree.set_time(path, file.modified_at)
+
+
+def _grant_access(tree: Tree, path: str, access: Access, *, is_shared: bool) -> None:
+    """Let a new user of the tree read a project's file, and write it if the user's mount is writable."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), tree.pinned(path) as (pinned, status):
+        mode, is_directory = stat.S_IMODE(status.st_mode), stat.S_ISDIR(status.st_mode)
+        if not is_directory and not stat.S_ISREG(status.st_mode):
+            return
+        if is_directory:
+            mode |= access.directory_mode
+        needs_more = access.uid not in (0, status.st_uid) and (access.directory_mode or not mode & stat.S_IROTH)
+        if needs_more and status.st_uid and is_shared:  # the owner may still be running
+            mode |= (mode >> 6 & (0o7 if access.directory_mode else 0o5)) * 0o11
+        elif needs_more:
+            os.chown(pinned, access.uid, access.gid)
+        if mode != stat.S_IMODE(status.st_mode):
+            pinned.chmod(mode)
+
+
+def _differences(tree: Tree, other: Tree) -> Iterator[str]:
+    return (path for path in tree.files_below("") if not _is_same(tree, other, path))
+
+
+def _is_same(tree: Tree, other: Tree, path: str) -> bool:
+    own, others = tree.status(path), other.status(path)
+    return own is not None and others is not None and own.st_ino == others.st_ino
+
+
+def _fits(tree: Tree, path: str) -> bool:
+    """Return whether a file can be linked at a path: no directory is there, and no file is in a parent's place."""
+    if (status := tree.status(path)) is not None:
+        return not stat.S_ISDIR(status.st_mode)
+    while (path := posixpath.dirname(path)) and (status := tree.status(path)) is None:
+        pass
+    return status is None or stat.S_ISDIR(status.st_mode)
+
+
+def _is_worth(path: str, status: os.stat_result) -> bool:
+    kind = classify(f"/project/{path}", status.st_mode, status.st_size)
+    is_file = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
+    return is_file and kind in (FileKind.DATABASE, FileKind.OTHER)
+
+
+def _encode(record: object) -> bytes:
+    """Encode a record as JSON, whose escapes can hold the file names that are not UTF-8."""
+    return json.dumps(msgspec.to_builtins(record), separators=(",", ":")).encode()
+
+
+def _decode(data: Tree, path: str, kind: type[_T]) -> _T:
+    """Return a record, or an empty one if it is missing or damaged. A merge then rescues more than it needs to."""
+    if not (encoded := data.read(path, _MAX_RECORD_BYTES)):
+        return kind()
+    try:
+        return msgspec.convert(json.loads(encoded), kind)
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        _log.warning("sent_directory_record_unreadable", path=path, error=str(error))
+        return kind()

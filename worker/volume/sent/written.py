@@ -1,0 +1,103 @@
+"""Finds what tasks have written in a tree of a sent directory. The functions block, and raise OSError."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import itertools
+import os
+import posixpath
+import socket
+import stat
+from collections.abc import Collection
+from typing import Final
+
+import msgspec
+
+from swarmpy.model.storage.engines import is_disposable_directory
+from swarmpy.model.storage.unsaved_files import with_path
+from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify, is_process_file
+from swarmpy.worker.volume.sent.merge import Version
+from swarmpy.worker.volume.sent.tree import Tree
+
+MAX_ENTRIES: Final = 100_000
+"""How many files a search visits, nearest to the top first. One that ends early assumes that there is data."""
+_MAX_DATABASES: Final = 64
+_SQLITE_MIN_PAGE_BYTES: Final = 512
+
+
+class WrittenFiles(msgspec.Struct):
+    """The result of a search.
+
+    Attributes:
+        data: a summary of the files that hold a replica to its node, as absolute paths in the tree.
+        has_others: tasks have written files that are kept but hold nothing, such as keys and logs.
+        settled: identifies each file that is known not to be data, with its modification time.
+    """
+
+    data: tuple[str, ...] = ()
+    databases: list[str] = []
+    has_others: bool = False
+    settled: set[int] = set()
+
+
+def search(tree: Tree, project: Version, starts: Collection[StartPeriod], known: WrittenFiles) -> WrittenFiles:
+    """Return what tasks have written in a tree.
+
+    Args:
+        starts: the starts of the tasks that write to the tree.
+        known: the last result. It remembers the files of earlier starts, since linking a file changes its ctime.
+    """
+    found = WrittenFiles()
+
+    def enters(directory: str) -> bool:
+        is_skipped = is_disposable_directory(f"/project/{directory}/")
+        found.has_others |= is_skipped
+        return not is_skipped
+
+    for number, path in enumerate(tree.files_below("", enters)):
+        if number == MAX_ENTRIES:
+            found.data = found.data or (f"/{path.partition('/')[0]}/",)
+            found.settled |= set(itertools.islice(known.settled, MAX_ENTRIES))
+            break
+        status, file = tree.status(path), project.get(path)
+        if status is None or (file is not None and status.st_mtime_ns == file.modified_at * 10**9):
+            continue
+        key = int.from_bytes(hashlib.blake2b(b"%b %d" % (os.fsencode(path), status.st_mtime_ns), digest_size=8).digest())
+        if key in known.settled or (file is not None and tree.content(path) == file.content):
+            found.settled.add(key)
+            found.has_others |= file is None or key in known.settled and tree.content(path) != file.content
+            continue
+        is_sqlite = status.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and tree.is_database(path)
+        kind = classify(f"/project/{path}", status.st_mode, status.st_size, is_sqlite=is_sqlite)
+        # An entrypoint that changes the owner of earlier data changes only its ctime.
+        changed_ns = min(status.st_ctime_ns, status.st_mtime_ns) if known.data else status.st_ctime_ns
+        is_from_start = any(start.covers(changed_ns) for start in starts)
+        if not status.st_size or kind not in (FileKind.DATABASE, FileKind.OTHER):
+            found.has_others = True
+        elif kind is FileKind.OTHER and is_from_start:
+            found.has_others = True
+            found.settled.add(key)
+        else:
+            found.data = tuple(with_path(found.data, f"/{path}"))
+            found.databases += [path] if kind is FileKind.DATABASE and len(found.databases) < _MAX_DATABASES else []
+    return found
+
+
+def clear_process_files(tree: Tree, location: str, project: Version, *, keeps_live_sockets: bool) -> None:
+    """Delete the PID files and sockets below `location`, which would keep a program from starting."""
+    for path in itertools.islice(tree.files_below(location), MAX_ENTRIES):
+        status = None if path in project else tree.status(path)
+        if status is None or not is_process_file(posixpath.basename(path), status.st_mode, status.st_size):
+            continue
+        if not (keeps_live_sockets and _is_listening(tree, path)):
+            tree.remove(path)
+
+
+def _is_listening(tree: Tree, path: str) -> bool:
+    with contextlib.suppress(FileNotFoundError), tree.pinned(path) as (pinned, status):
+        if stat.S_ISSOCK(status.st_mode):
+            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+                return probe.connect_ex(str(pinned)) != errno.ECONNREFUSED
+    return False
