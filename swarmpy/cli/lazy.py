@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 import click
 
 from swarmpy.cli.flags.boolean_values import normalize_arguments
+from swarmpy.cli.flags.empty_values import refuse_empty_values
 
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
@@ -34,11 +35,19 @@ class LazyCommandEntry(NamedTuple):
 
 
 class CommandGroup(click.Group):
-    """A command group that accepts `--flag=true|false`. `synonyms` maps alternative names to subcommands."""
+    """A command group that accepts `--flag=true|false`, and refuses empty values for all its commands.
+
+    `synonyms` maps alternative names to subcommands.
+    """
 
     def __init__(self, *args: Any, synonyms: Mapping[str, str] = MappingProxyType({}), **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.synonyms = {**SYNONYMS, **synonyms}
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        if not ctx.resilient_parsing:
+            refuse_empty_values(ctx, args)
+        return super().parse_args(ctx, args)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
         return super().get_command(ctx, cmd_name) or super().get_command(ctx, self.synonyms.get(cmd_name, ""))
@@ -54,6 +63,7 @@ class CommandGroup(click.Group):
         elif name is not None and command is not None and not isinstance(command, click.Group):
             args, disabled = normalize_arguments(command, args)
             ctx.default_map = {**(ctx.default_map or {}), name: disabled}
+            refuse_empty_values(click.Context(command, ctx, name, **command.context_settings), args)
         return name, command, args
 
 

@@ -6,10 +6,11 @@ import click
 
 from swarmpy.cli.batch import print_reclaimed_space
 from swarmpy.cli.image.build import build
+from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.session import Session
 
 
-@click.group()
+@click.group(cls=CommandGroup)
 def builder() -> None:
     """Manage builds."""
 
