@@ -165,6 +165,7 @@ NEEDS: Final = {
     "nft": _apt("nftables", "nft"),
     "openssl": _apt("openssl", "openssl"),
     "pebble": _apt("pebble", "pebble", "pebble-challtestsrv"),
+    "pgbackrest": _apt("pgbackrest", "pgbackrest"),
     "postgresql": Need(Source.APT, "postgresql", probe=lambda: postgresql_programs() is not None),
     "ps": _apt("procps", "ps", "pgrep"),
     "psycopg": _python_package("python3-psycopg", "psycopg"),
