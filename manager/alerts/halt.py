@@ -7,7 +7,7 @@ from typing import Final
 
 from swarmpy.manager.alerts.silent_nodes import SWARM
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.policy.halt import unaccepted_states
+from swarmpy.manager.policy.halt import unaccepted_states, uncompared_nodes
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.newer_copies import outdated_claims
@@ -25,7 +25,7 @@ def halt_issue(view: StoreView) -> ClusterIssue | None:
         f"{claim.location} is older than its copy on node {state.name}" for claim, state in outdated_claims(view)
     }
     differences = [*sorted(outdated), *(text for state in states for text in _differences(view, state))]
-    unheard = sorted(node.name for node in view.all(NODES) if not node.is_unconfirmed)
+    unheard = uncompared_nodes(view)
     uncompared = f". Not connected, so any newer data there is unknown: {_listed(unheard)}" if unheard else ""
     return ClusterIssue(
         key=issue_key(Condition.STATE_OUTDATED, SWARM),

@@ -12,13 +12,14 @@ from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.drill import end_drill
-from swarmpy.manager.policy.halt import accept_older_state
+from swarmpy.manager.policy.halt import accept_older_state, unaccepted_states, uncompared_nodes
 from swarmpy.manager.policy.remedies import FINALIZE_UPGRADE
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.volumes.newer_copies import check_all_compared
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
@@ -131,10 +132,16 @@ class ClusterSettingsApi:
             pass
         return self.get()
 
-    async def accept_older_state(self, request_id: str) -> Cluster:
+    async def accept_older_state(self, request_id: str, *, force: bool) -> Cluster:
         """End a halt by giving up the newer state that nodes have seen; see `halt.accept_older_state`."""
         now_s = self._clock.now()
-        await self._store.update(lambda tx: accept_older_state(tx, now_s), request_id=request_id)
+
+        def change(tx: Transaction) -> None:
+            if not force and unaccepted_states(tx):
+                check_all_compared(tx, uncompared_nodes(tx))
+            accept_older_state(tx, now_s)
+
+        await self._store.update(change, request_id=request_id)
         return self.get()
 
     async def end_drill(self, request_id: str) -> Cluster:

@@ -129,7 +129,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             cluster = await self._cluster.end_drill(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         if request.accept_older_state:
-            cluster = await self._cluster.accept_older_state(checked_request_id(request))
+            cluster = await self._cluster.accept_older_state(checked_request_id(request), force=request.force)
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         _refuse_old_client(not request.spec.edge.HasField("proxy_protocol"))
         spec = from_proto(request.spec, ClusterSpec)

@@ -39,9 +39,10 @@ from swarmpy.manager.volumes.users import claim_users
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.cluster.state_history import NewerState, StateMark
 from swarmpy.model.states import NodeState, TaskState
-from swarmpy.model.storage.volume_copy import VolumeReport
+from swarmpy.model.storage.volume_copy import MAX_DIRECTORY_WRITERS, DirectoryWriter, VolumeReport
 from swarmpy.model.workload.task import Task, sanitize_text
 from swarmpy.reasons import Reason
+from swarmpy.rpc.convert import from_proto
 from swarmpy.util.clock import Clock
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -160,6 +161,8 @@ def _describe(
     expected = _expected_tasks(view, node_id)
     tasks = sorted({_checked(name) for task_id, name in inventory.tasks.items() if task_id not in expected})
     volumes = islice(unknown_writes(view, node_id, report).items(), MAX_DIFFERENCES)
+    writers = tuple(from_proto(writer, DirectoryWriter) for writer in inventory.writers[:MAX_DIRECTORY_WRITERS])
+    directories = moved_directories(view, node_id, replace(report, writers=writers), inventory.replicas)
     return NewerState(
         id=node_id,
         name=_checked(handshake.hello.description.hostname) if node is None else node.name,
@@ -167,7 +170,7 @@ def _describe(
         since=now,
         tasks=tuple(tasks[:MAX_DIFFERENCES]),
         volumes={_checked(key): slot for key, slot in volumes},
-        directories=dict(islice(moved_directories(view, node_id, report, inventory.replicas).items(), MAX_DIFFERENCES)),
+        directories=dict(islice(directories.items(), MAX_DIFFERENCES)),
         has_newer_root=handshake.hello.has_newer_root,
     )
 

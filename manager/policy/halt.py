@@ -15,7 +15,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store import tables
 from swarmpy.manager.store.commit import RowChange
-from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NEWER_STATES, SERVICES, STATE_HISTORY
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NEWER_STATES, NODES, SERVICES, STATE_HISTORY
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
 from swarmpy.model.cluster.cluster import Cluster
@@ -80,6 +80,11 @@ def check_not_halted(tx: Transaction, _caller: object, changes: Sequence[RowChan
     """Refuse a user's change that the halted managers would not carry out. Access and alerts can still be changed."""
     if any(change.table not in _WRITABLE_WHILE_HALTED for change in changes) and unaccepted_states(tx):
         raise halted_error(Code.FAILED_PRECONDITION)
+
+
+def uncompared_nodes(view: StoreView) -> list[str]:
+    """Return the names of the nodes that have not connected during the halt, and so may have newer data."""
+    return sorted(node.name for node in view.all(NODES) if not node.is_unconfirmed)
 
 
 def accept_older_state(tx: Transaction, now: float) -> None:

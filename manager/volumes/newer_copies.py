@@ -6,10 +6,12 @@ The times of two copies cannot decide this. A restored manager may already have 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
-from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, VOLUME_CLAIMS
+from swarmpy.errors import precondition
+from swarmpy.manager.store.protections import awaits_finalization
+from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.location import claims_by, has_one_slot
@@ -19,6 +21,7 @@ from swarmpy.model.cluster.state_history import NewerState
 from swarmpy.model.storage.volume_claim import ANY_SLOT, VolumeClaim
 from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 
+_MAX_NODES_SHOWN: Final = 10
 _SAME_USE_S: Final = 0.001
 """While a replica runs, its copy's `used_at` grows by far less than this."""
 
@@ -40,11 +43,18 @@ def moved_directories(
 ) -> dict[str, tuple[str, ...]]:
     """Return, by local directory, those of a node's replicas that keep their data at that path on another node.
 
-    A directory records no writes, so the evidence is that the node was told to run the replica.
+    A directory records no writes. So the evidence is that the node was told to run the replica, or has given the
+    directory to a task that the managers do not know.
     """
-    names, moved = {name.casefold() for name in replicas}, defaultdict[str, list[str]](list)
-    for claim in current_claims(view, {path for path, is_local in report.directories.items() if is_local}):
-        if claim.node_id != node_id and claim.replica in names and _is_data_of_its_replica(view, claim):
+    local = [path for path, is_local in report.directories.items() if is_local]
+    written = {(path, name.casefold()) for path in local for name in replicas}
+    known = {claim.task_id for claim in claims_by(view, "node_id", node_id)}
+    unknown = (one for one in report.writers if one.task_id not in known and view.get(TASKS, one.task_id) is None)
+    written.update((writer.path, writer.replica.casefold()) for writer in unknown)
+    moved = defaultdict[str, list[str]](list)
+    for claim in current_claims(view, {path for path, _ in written}):
+        is_written = claim.node_id != node_id and (claim.source, claim.replica) in written
+        if is_written and _is_data_of_its_replica(view, claim):
             moved[claim.source].append(claim.replica)
     return {path: tuple(sorted(writers)) for path, writers in sorted(moved.items())}
 
@@ -59,6 +69,18 @@ def outdated_claims(view: StoreView) -> Iterator[tuple[VolumeClaim, NewerState]]
         for claim in _rival_claims(view, state):
             if claim.is_directory or view.get(NEWER_STATES, claim.node_id) is None:
                 yield claim, state
+
+
+def check_all_compared(view: StoreView, uncompared: Sequence[str]) -> None:
+    """Refuse to accept older state while the nodes with these names may have newer copies of a replica's data."""
+    if awaits_finalization(view):  # COMPAT(0.10.0): the client of 0.8.0 cannot override this
+        return
+    if uncompared and any(claim.has_data for claim in view.all(VOLUME_CLAIMS)):
+        names = ", ".join(uncompared[:_MAX_NODES_SHOWN]) + (" and more" if uncompared[_MAX_NODES_SHOWN:] else "")
+        raise precondition(
+            "replicas could start on older data, because nodes that may have newer copies are not connected "
+            f"({names}): start them first, or add --force if they are gone for good"
+        )
 
 
 def left_behind_claims(view: StoreView, state: NewerState, report: VolumeReport, now: float) -> Iterator[VolumeClaim]:

@@ -69,13 +69,14 @@ class ClusterCalls:
         response = await self._call(self._stub.UpdateCluster, request, timeout_s)
         return from_proto(response.cluster, Cluster)
 
-    async def accept_older_state(self, *, timeout_s: float | None = None) -> Cluster:
+    async def accept_older_state(self, *, force: bool = False, timeout_s: float | None = None) -> Cluster:
         """End the halt of a swarm whose nodes have seen newer state than its managers, by giving that state up.
 
         Raises:
-            SwarmError: FAILED_PRECONDITION if the swarm is not halted.
+            SwarmError: FAILED_PRECONDITION if the swarm is not halted; or, without `force`, if a node that may have
+                newer data is not connected.
         """
-        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), accept_older_state=True)
+        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), accept_older_state=True, force=force)
         return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 
     async def end_drill(self, *, timeout_s: float | None = None) -> Cluster:

@@ -24,17 +24,24 @@ import shlex
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from swarmpy.client import SecretFilter
 from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.packing.bind_mounts import BindMount, Deployed, NodeCensus, abbreviate, bind_mounts
 from swarmpy.deploy.packing.project_files import Project, find_content, printable
-from swarmpy.deploy.packing.project_volumes import ProjectVolume, ProjectVolumePlan, looks_like_file, path_below
+from swarmpy.deploy.packing.project_volumes import (
+    ProjectVolume,
+    ProjectVolumePlan,
+    is_for_init_scripts,
+    looks_like_file,
+    path_below,
+)
 from swarmpy.model.deploys.adoption import Survey, SurveyQuery
 from swarmpy.model.placement.shared_volumes import are_nested
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount
+from swarmpy.model.storage.engines import DATABASE_SUFFIXES
 from swarmpy.model.storage.host_paths import PathLocations
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.workload.update_defaults import is_database
@@ -44,8 +51,6 @@ if TYPE_CHECKING:
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.workload.service import Service
-
-_INIT_DIRECTORY: Final = "/docker-entrypoint"
 
 
 async def plan_project_volumes(
@@ -159,9 +164,11 @@ class _VolumePlanner:
         is_sent = any(bind.target in archives(self._deployed(bind)) for bind in directory.binds)
         if is_sent or self._project.display(directory.source) in self._sent_paths:
             return "has no files on this machine, but an earlier deploy has sent some"
+        if not directory.exists and directory.source.endswith(DATABASE_SUFFIXES):
+            return "does not exist, and a single file cannot become a volume"
         if not directory.exists and any(map(looks_like_file, directory.binds)):
             return "does not exist, and looks like a forgotten file: if it is a directory, create it"
-        if not directory.exists and any(bind.target.startswith(_INIT_DIRECTORY) for bind in directory.binds):
+        if not directory.exists and any(map(is_for_init_scripts, directory.binds)):
             return "does not exist, so the service would start without its init scripts: add them, or remove the mount"
         return ""
 

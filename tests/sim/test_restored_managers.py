@@ -30,7 +30,7 @@ class Story:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster, self.home = cluster, ""
 
-    async def begin(self, source: str, *, is_home_off: bool) -> None:
+    async def begin(self, source: str, *, is_home_off: bool = False, is_removed: bool = False) -> None:
         cluster = self.cluster
         (row,) = cluster.store.view().all(CLUSTERS)
         await put(cluster.store, CLUSTERS, replace(row, spec=replace(row.spec, defaults=Defaults.SAFE)))
@@ -51,6 +51,8 @@ class Story:
         assert self.nodes() == [self.home]
         if source != DIRECTORY:
             workers[0].ensure_volume(source, is_empty=False)
+        if is_removed:
+            await self.run("service", "rm", "db")
 
         for worker in workers:
             worker.disconnect(loses_power=is_home_off and worker.name == self.home)
@@ -73,11 +75,11 @@ class Story:
         await self.cluster.wait(15)
 
 
-def simulate(check: Callable[[Story], Awaitable[None]], source: str, *, is_home_off: bool = False) -> None:
+def simulate(check: Callable[[Story], Awaitable[None]], source: str, **events: bool) -> None:
     async def main() -> None:
         async with simulated_cluster(CopyObserver(Model())) as cluster:
             story = Story(cluster)
-            await story.begin(source, is_home_off=is_home_off)
+            await story.begin(source, **events)
             await check(story)
 
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
@@ -108,7 +110,9 @@ def test_newer_data_of_a_node_that_was_off_is_reported_when_it_returns(source: s
     async def check(story: Story) -> None:
         halt = await story.issue(Condition.STATE_OUTDATED)
         assert halt is not None and halt.cause.endswith(f"is unknown: {story.home}")
-        await story.run(*halt.remedies[0].command)
+        refused = await run_command(story.cluster, *halt.remedies[0].command)
+        assert refused.has_failed and f"not connected ({story.home})" in refused.output
+        await story.run(*halt.remedies[0].command, "--force")
         story.cluster.workers[story.home].is_reachable = True
         await story.cluster.wait(30)
 
@@ -121,3 +125,13 @@ def test_newer_data_of_a_node_that_was_off_is_reported_when_it_returns(source: s
         assert await story.cluster.issues() == []
 
     simulate(check, source, is_home_off=True)
+
+
+def test_a_directory_is_compared_after_its_replica_has_left_the_node() -> None:
+    async def check(story: Story) -> None:
+        halt = await story.issue(Condition.STATE_OUTDATED)
+        assert halt is not None and f"directory {DIRECTORY} on node {MANAGER} is older" in halt.cause
+        await story.run(*halt.remedies[0].command)
+        assert story.nodes() == [] and await story.issue(Condition.DATA_MISSING)
+
+    simulate(check, DIRECTORY, is_removed=True)

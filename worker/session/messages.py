@@ -157,7 +157,8 @@ def inventory(tasks: Mapping[str, str], replicas: Iterable[str], volumes: Volume
         replicas: the names of all tasks that should run.
     """
     names = None if volumes is None else local_volumes(volumes).local_volumes
-    return pb.WorkerMessage(probe_reply=pb.ProbeReply(tasks=tasks, replicas=replicas, volumes=names))
+    writers = [cast(pb.DirectoryWriter, to_proto(writer)) for writer in (volumes.writers if volumes else ())]
+    return pb.WorkerMessage(probe_reply=pb.ProbeReply(tasks=tasks, replicas=replicas, volumes=names, writers=writers))
 
 
 def status_batch(sequence: int, statuses: Mapping[str, TaskStatus]) -> pb.WorkerMessage:

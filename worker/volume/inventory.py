@@ -11,7 +11,7 @@ import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.mounts import is_local_device
-from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_copy import DirectoryWriter, VolumeCopy, VolumeReport
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
 from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
@@ -74,17 +74,21 @@ async def report_local_volumes(
                 scan_at_s = clock.monotonic() + SCAN_INTERVAL_S
             else:
                 copies |= {name: copy for name, copy in reported.copies.items() if name not in names}
-            if (current := _to_report(copies, volumes.removals.keys, examined)) != reported:
+            current = _to_report(copies, volumes.removals.keys, examined, volumes.directory_writers.writers)
+            if current != reported:
                 report(reported := current)
             await race(has_changes.wait(), clock.sleep(max(0.0, scan_at_s - clock.monotonic())))
 
 
 def _to_report(
-    copies: dict[str, VolumeCopy], removed: Iterable[str], paths: Mapping[str, PathKind | None]
+    copies: dict[str, VolumeCopy],
+    removed: Iterable[str],
+    paths: Mapping[str, PathKind | None],
+    writers: tuple[DirectoryWriter, ...],
 ) -> VolumeReport:
     directories = {path: kind is PathKind.LOCAL_DIRECTORY for path, kind in paths.items() if kind is not None}
     files = frozenset(path for path, kind in paths.items() if kind is PathKind.LOCAL_FILE)
-    return VolumeReport(copies, frozenset(removed), directories=directories, files=files)
+    return VolumeReport(copies, frozenset(removed), directories=directories, files=files, writers=writers)
 
 
 async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:

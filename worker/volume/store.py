@@ -40,6 +40,7 @@ from swarmpy.util.trees import is_empty_directory, iter_names, remove_tree
 from swarmpy.worker.machine.transient_errors import is_shortage, read_record
 from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog
+from swarmpy.worker.volume.directory_writers import DirectoryWriterLog
 from swarmpy.worker.volume.removals import RemovalLog
 
 _GENERATED_NAME: Final = re.compile("[0-9a-f]{64}")
@@ -164,6 +165,7 @@ class VolumeStore:
         self._unsettled: dict[tuple[str, float], float] = {}
         self.removals = RemovalLog(state_dir)
         self.directory_mounts = DirectoryMountLog(state_dir)
+        self.directory_writers = DirectoryWriterLog(state_dir)
         with contextlib.suppress(FileNotFoundError):
             self._root.chmod(_PRIVATE_MODE)  # older versions let other users enter this directory
 

@@ -472,6 +472,7 @@ class ProbeReply(_message.Message):
     TASKS_FIELD_NUMBER: _builtins.int
     VOLUMES_FIELD_NUMBER: _builtins.int
     REPLICAS_FIELD_NUMBER: _builtins.int
+    WRITERS_FIELD_NUMBER: _builtins.int
     id: _builtins.int
     @_builtins.property
     def tasks(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
@@ -483,6 +484,8 @@ class ProbeReply(_message.Message):
     def replicas(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """the names of all tasks that should run there, also if a reboot has ended them"""
 
+    @_builtins.property
+    def writers(self) -> _containers.RepeatedCompositeFieldContainer[Global___DirectoryWriter]: ...
     def __init__(
         self,
         *,
@@ -490,14 +493,42 @@ class ProbeReply(_message.Message):
         tasks: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         volumes: Global___LocalVolumeNames | None = ...,
         replicas: _abc.Iterable[_builtins.str] | None = ...,
+        writers: _abc.Iterable[Global___DirectoryWriter] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["volumes", b"volumes"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "replicas", b"replicas", "tasks", b"tasks", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["id", b"id", "replicas", b"replicas", "tasks", b"tasks", "volumes", b"volumes", "writers", b"writers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ProbeReply: _TypeAlias = ProbeReply  # noqa: Y015
+
+@_typing.final
+class DirectoryWriter(_message.Message):
+    """The latest task of a replica that has written to one of a node's directories."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PATH_FIELD_NUMBER: _builtins.int
+    REPLICA_FIELD_NUMBER: _builtins.int
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    path: _builtins.str
+    replica: _builtins.str
+    task_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        path: _builtins.str = ...,
+        replica: _builtins.str = ...,
+        task_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["path", b"path", "replica", b"replica", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___DirectoryWriter: _TypeAlias = DirectoryWriter  # noqa: Y015
 
 @_typing.final
 class Refusal(_message.Message):

@@ -295,7 +295,11 @@ for _command in (adopt, ca, reconnect, restore, snapshot, status, unlock, unlock
 @click.option("--accept-older-state", is_flag=True, help="Continue with the state of restored managers.")
 @click.option("--end-drill", is_flag=True, help="Let a copy from `swarm restore --read-only` run jobs and connect out.")
 @click.option("-d", "--detach", is_flag=True, help="With --mesh: exit immediately instead of following the progress.")
-@click.option("--force", is_flag=True, help="With --mesh: proceed even if members or packages are missing.")
+@click.option(
+    "--force",
+    is_flag=True,
+    help="With --mesh or --accept-older-state: proceed despite missing nodes or packages.",
+)
 @yes_option
 @unsupported_flags("external-ca=")
 @click.pass_obj
@@ -314,9 +318,9 @@ def update(
         session.echo(session.run(_end_drill))
         return 0
     if accept_older_state:
-        if flags.any_except() or detach or force:
+        if flags.any_except() or detach:
             raise usage_error("--accept-older-state cannot be combined with other settings: change those afterwards")
-        return older_state.accept(session, yes=yes)
+        return older_state.accept(session, yes=yes, force=force)
     if not flags.any_except():
         raise usage_error(f"nothing to update: specify one of {_format_flag_names(flag.name for flag in UPDATE_FLAGS)}")
     if flags.any(*mesh_names):

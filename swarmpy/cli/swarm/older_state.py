@@ -15,7 +15,7 @@ RECONNECT_TIMEOUT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.5
 
 
-def accept(session: Session, *, yes: bool) -> int:
+def accept(session: Session, *, yes: bool, force: bool) -> int:
     """Show what differs, accept the managers' state, and wait for the nodes, which the next commands need."""
     from swarmpy.util.clock import SystemClock
 
@@ -27,7 +27,7 @@ def accept(session: Session, *, yes: bool) -> int:
     clock = session.clock or SystemClock()
 
     async def work(client: Client) -> list[str]:
-        await client.cluster.accept_older_state()
+        await client.cluster.accept_older_state(force=force)
         deadline_s = clock.monotonic() + RECONNECT_TIMEOUT_S
         while True:
             waiting = sorted(node.name for node in await client.nodes.list() if node.is_unconfirmed)

@@ -46,6 +46,10 @@ def looks_like_file(bind: BindMount) -> bool:
     return target.parent.name in _DIRECTORIES_OF_FILES or any(_FILE_NAME.fullmatch(p.name) for p in (source, target))
 
 
+def is_for_init_scripts(bind: BindMount) -> bool:
+    return bind.target.startswith("/docker-entrypoint")
+
+
 @dataclass(frozen=True)
 class ProjectVolume:
     """The volume for the directory `source` of this machine, which the stack file calls `path`."""

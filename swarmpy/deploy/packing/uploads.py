@@ -16,7 +16,7 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.order import StackService
 from swarmpy.deploy.packing.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.deploy.packing.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
-from swarmpy.deploy.packing.project_volumes import looks_like_file
+from swarmpy.deploy.packing.project_volumes import is_for_init_scripts, looks_like_file
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
@@ -110,6 +110,8 @@ class UploadBuilder:
         if old is not None and old.mount is not None and old.mount.source not in ("", bind.mount.source):
             edit = keeping_edit(self._stack, old.mount)
             return f"{problem}\n    The service now mounts {old.mount.source} there: to keep that data, {edit}"
+        if is_for_init_scripts(bind) and not source.exists():
+            return problem
         if source.is_file() or (not source.exists() and looks_like_file(bind)):
             directory = f"/var/lib/{volume}"
             fix = (

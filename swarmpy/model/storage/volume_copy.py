@@ -8,6 +8,7 @@ from swarmpy.model.base import Model
 
 MAX_REMOVALS: Final = 500
 """How many of its latest volume removals a node remembers."""
+MAX_DIRECTORY_WRITERS: Final = 500
 
 
 class VolumeCopy(Model, frozen=True):
@@ -60,6 +61,14 @@ class VolumeCopy(Model, frozen=True):
         return f"{name}@{self.created_at!r}"
 
 
+class DirectoryWriter(Model, frozen=True):
+    """The latest task of a replica, such as `db.1`, that a node has given one of its directories for writing."""
+
+    path: str = ""
+    replica: str = ""
+    task_id: str = ""
+
+
 class VolumeReport(Model, frozen=True):
     """The named volumes that have their data on a node.
 
@@ -69,9 +78,11 @@ class VolumeReport(Model, frozen=True):
         directories: for each bind mount source that a replica writes to, whether it is a directory on the node's own
             disk. A path that is absent is unknown.
         files: those of these paths that are regular files on the node's own disk, such as an SQLite database.
+        writers: the replicas that have written to the node's directories, also those that have left the node.
     """
 
     copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
     removed: frozenset[str] = frozenset()
     directories: dict[str, bool] = msgspec.field(default_factory=dict)
     files: frozenset[str] = frozenset()
+    writers: tuple[DirectoryWriter, ...] = ()

@@ -42,7 +42,7 @@ from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.storage.image_volumes import unnamed_data_paths
 from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.model.storage.volume_claim import slot_key
-from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
+from swarmpy.model.storage.volume_copy import DirectoryWriter, VolumeCopy, VolumeReport
 from swarmpy.model.workload import local_restart
 from swarmpy.model.workload.local_restart import ACKNOWLEDGEMENT_WAIT_S, LocalRestartPolicy
 from swarmpy.model.workload.placeholders import expand, placeholder_values
@@ -186,6 +186,7 @@ class Worker:
         self.crashed_tasks: set[str] = set()
         self.volumes: dict[str, VolumeCopy] = {}
         self.removals: set[str] = set()
+        self.writers: dict[tuple[str, str], str] = {}  # the latest task of each directory and replica
         self.endpoints = EndpointTable()
         self.mesh = MeshDevice(name)
         self._description = replace(DESCRIPTION, hostname=name)
@@ -256,6 +257,7 @@ class Worker:
         copy = Worker(self.name, self._clock, self._observer)
         copy.addr, copy.boots, copy.clone_id, copy.state_mark = addr, boots, self.clone_id, self.state_mark
         copy.volumes, copy.removals = dict(self.volumes), set(self.removals)
+        copy.writers = dict(self.writers)
         copy.processes = {key: dataclasses.replace(process) for key, process in self.processes.items()}
         copy._versions, copy._assignments = dict(self._versions), dict(self._assignments)
         copy.disconnect(loses_power=True)
@@ -351,7 +353,8 @@ class Worker:
         directories = {
             mount.source: mount.source.startswith(LOCAL_DISK) for mount in mounts if mount.type is MountType.BIND
         }
-        return VolumeReport(self.volumes, frozenset(self.removals), directories=directories)
+        writers = tuple(DirectoryWriter(*key, task_id) for key, task_id in self.writers.items())
+        return VolumeReport(self.volumes, frozenset(self.removals), directories=directories, writers=writers)
 
     def ensure_volume(self, name: str, **changes) -> None:
         """Create a volume if there is none, and change its record."""
@@ -576,6 +579,8 @@ class Worker:
         use = {"used_at": self._clock.now(), "used_by": slot_key(process.version.name, process.slot)}
         for name, mount in zip(process.volumes, process.version.task.container.mounts, strict=True):
             if mount.type is MountType.BIND:
+                if not mount.read_only:
+                    self.writers[mount.source, f"{process.version.name}.{process.slot}"] = process.id
                 self.report_volumes()
             else:
                 self.ensure_volume(name, **({} if mount.read_only else use))

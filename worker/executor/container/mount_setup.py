@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -86,7 +86,7 @@ class ContainerMountPreparer:
             await asyncio.to_thread(self._record_uses, assignment, written)
         return mounts
 
-    def _use_directories(self, assignment: Assignment, paths: Iterable[str]) -> None:
+    def _use_directories(self, assignment: Assignment, paths: Collection[str]) -> None:
         """Record the file systems of a replica's directories, or raise if one that it requires is not mounted."""
         log = self._catalog.local.directory_mounts
         for path in paths:
@@ -98,6 +98,7 @@ class ContainerMountPreparer:
                     reason=Reason.DATA_MISSING,
                 )
             log.record(path)
+        self._catalog.local.directory_writers.record(paths, assignment.short_name, assignment.id)
 
     async def _prepare_project_volumes(self, assignment: Assignment, owner: tuple[int, int]) -> None:
         """Make the new volumes that stand for a project's directories writable, also for services that share them."""
