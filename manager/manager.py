@@ -49,6 +49,7 @@ from swarmpy.manager.api.tunnels.registry import TunnelRegistry
 from swarmpy.manager.autolock import AutolockKeyEncryptor
 from swarmpy.manager.autoscaler.loop import Autoscaler
 from swarmpy.manager.backups.calls import ResticCalls
+from swarmpy.manager.backups.guard import track_backup_changes
 from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.image_source import ImageSource
 from swarmpy.manager.backups.loop import BackupRunner
@@ -237,7 +238,8 @@ class Manager:
         return FullLogMonitor(self._store, self._raft, self._clock, self._stats.reports)
 
     def _create_api_store(self) -> GuardedStore:
-        recorders = (partial(track_deploys, self._clock), self._audit.record_changes, self._release_log_reserve)
+        trackers = (partial(track_deploys, self._clock), partial(track_backup_changes, self._clock))
+        recorders = (*trackers, self._audit.record_changes, self._release_log_reserve)
         return GuardedStore(self._store, (check_roles, check_changes, check_quotas), (check_not_halted, *recorders))
 
     def _release_log_reserve(self, _tx: Transaction, _caller: Principal, changes: Sequence[RowChange[Any]]) -> None:

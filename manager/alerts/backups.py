@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.silent_nodes import SWARM
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
@@ -27,6 +28,7 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
     to the backup target.
     """
     yield from _directory_issues(view)
+    yield from _narrowing_issues(view)
     for status in view.all(BACKUPS):
         kind, name = ("service", status.service) if status.volume else ("target", status.target)
         table: Table[Any] = SERVICES if status.volume else BACKUP_TARGETS
@@ -69,6 +71,28 @@ def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
                 fix=f"unless you back it up in another way, {DIRECTORY_ADVICE}",
                 condition=Condition.BACKUP_MISSING.value,
             )
+
+
+def _narrowing_issues(view: StoreView) -> Iterator[ClusterIssue]:
+    """Yield an issue for each volume whose backups a deployer has narrowed, also if its service is gone since."""
+    for status in view.all(BACKUPS):
+        if status.guard is None or not (narrowings := status.guard.narrowings):
+            continue
+        service = next(iter(view.find(SERVICES, "name", status.service)), None)
+        accept = Remedy(("backup", "accept", status.volume), "accept the change", gives_up_data=True)
+        yield ClusterIssue(
+            key=issue_key(Condition.BACKUP_NARROWED, status.id),
+            severity=Severity.WARNING.value,
+            kind="service" if service else SWARM,
+            object_id=service.id if service else SWARM,
+            name=service.name if service else SWARM,
+            summary=f"a deployer has narrowed the backups of {status.label}",
+            cause="; ".join(narrowings),
+            fix=f"undo the change if it was not intended, and have an admin run {accept.quoted}; until then, the last "
+            "backup from before it is kept",
+            condition=Condition.BACKUP_NARROWED.value,
+            remedies=(accept,),
+        )
 
 
 def restore_advice(view: StoreView, volumes: Iterable[str], now: float) -> IssueAdvice | None:

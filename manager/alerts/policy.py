@@ -56,6 +56,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.MESH_FAILED: 60.0,
     Condition.MESH_CONVERSION_STUCK: 60.0,
     Condition.BACKUP_FAILED: 30.0,
+    Condition.BACKUP_NARROWED: 0.0,
     Condition.BACKUP_OVERDUE: 0.0,
     Condition.BACKUP_DIVERGED: 0.0,
     Condition.BACKUP_SHRUNK: 0.0,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from swarmpy.errors import not_found
+from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
@@ -29,7 +30,7 @@ def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec
 
 def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec) -> list[str]:
     """Return what the user should know about the protection of a service's data when `spec` replaces `before`."""
-    warnings = protection_warnings(before, spec)
+    warnings = protection_warnings(before, spec, by_admin=current_caller().is_admin)
     if problem := _unknown_target(view, before, spec):
         warnings.append(f"it gets no backups, because {problem}")
     if before is None and spec.backup is None:

@@ -16,7 +16,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import require_role, unfiltered, visible
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_service
-from swarmpy.manager.backups import plan
+from swarmpy.manager.backups import guard, plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use, is_named_after
 from swarmpy.manager.backups.histories import choose_history, reader_stamp
@@ -36,6 +36,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.access.users import Role
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, swarm_status_id
+from swarmpy.model.storage.backup_guard import BackupGuard
 from swarmpy.model.storage.backup_history import current_owner, next_record
 from swarmpy.model.storage.backup_target import (
     MAX_TARGETS,
@@ -171,7 +172,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
         def change(tx: Transaction) -> None:
             for covered in _covered_by(tx, request.ref):
-                status = plan.request(tx, covered, work, now)
+                status = plan.request(tx, covered, work, now, by_admin=current_caller().is_admin)
                 if status.problem or (work is BackupWork.TRIAL and status.latest is None):
                     raise precondition(f"{status.label}: {status.problem or 'it has no backup yet: make one first'}")
 
@@ -183,6 +184,9 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
+        if await self._store.update(partial(_accept_narrowings, volume)):
+            return pb.BackupsResponse()
+        view = self._store.view()
         await self._choose_histories(volume, target_of_volume(view, volume, request.target).name)
         if not volume:
             return pb.BackupsResponse()
@@ -254,6 +258,14 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
                 f"backups there with `swarmpy backup target update --take-over {target.name}`"
             )
         return found
+
+
+def _accept_narrowings(volume: str, tx: Transaction) -> bool:
+    """Accept the changes by which a deployer has narrowed a volume's backups. Return whether that is all to accept."""
+    if (status := tx.get(BACKUPS, volume)) is None or status.guard is None or not status.guard.narrowings:
+        return False
+    tx.update(BACKUPS, guard.with_narrowings_accepted(status))
+    return not (status.schedule and (status.shrinkage or status.has_diverged))
 
 
 def target_of_volume(view: StoreView, volume: str, target_name: str) -> BackupTarget:
@@ -378,8 +390,13 @@ def _find_target(view: StoreView, ref: str) -> BackupTarget:
     return find_named(view, BACKUP_TARGETS, ref, least=MIN_SPEC_ID_PREFIX)
 
 
+def _without_commands(status: BackupStatus) -> BackupStatus:
+    """Return a status without its guard's copy of the dump and restore commands, which viewers may not read."""
+    return replace(status, guard=status.guard and BackupGuard(holds=status.guard.holds))
+
+
 def _list_response(statuses: Iterable[BackupStatus]) -> pb.ListBackupsResponse:
     response = pb.ListBackupsResponse()
     for status in sorted(statuses, key=lambda status: (status.volume, status.target, status.node)):
-        fill(response.backups.add(), status)
+        fill(response.backups.add(), _without_commands(status))
     return response

@@ -11,7 +11,7 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, precondition
-from swarmpy.manager.backups import plan
+from swarmpy.manager.backups import guard, plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.backups.histories import Boot, Histories
@@ -29,6 +29,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, SavedBackup
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import WALL_POLL_INTERVAL_S, Clock
@@ -149,9 +150,10 @@ class BackupRunner:
         await self._store.update_each(changed, store_status)
 
     def _desired(self, view: StoreView, status_id: str, covered: Mapping[str, BackupSubject]) -> BackupStatus | None:
-        status, now = view.get(BACKUPS, status_id), self._clock.now()
+        status, now = view.get(BACKUPS, status_id) or BackupStatus(id=status_id), self._clock.now()
+        status = guard.reconciled(view, status, covered.get(status_id), now)
         if status_id not in covered:
-            return status and plan.retired(status, bool(view.count(BACKUP_TARGETS, "name", status.target)), now)
+            return plan.retired(status, bool(view.count(BACKUP_TARGETS, "name", status.target)), now)
         status = plan.reconciled(status, covered[status_id], now)
         running = {job.work for job in self._running.values() if status_id in job.ids}
         for work in BackupWork:
@@ -187,6 +189,7 @@ class BackupRunner:
                     status = replace(status, trial_part=part)
                 elif status.id in saved:
                     status = plan.with_backup(status, saved[status.id], duration_s)
+                    status = guard.after_backup(status, before)
                 tx.update(BACKUPS, replace(status, updated_at=now))
 
         await self._store.update(record_end)
@@ -221,7 +224,29 @@ class BackupRunner:
         if (claim := job.covered[0].claim) is not None:
             hostname = claimed_hostname(self._store.view(), claim)
             pinned = list(pinned_backups(self._store.view(), job.ids))
+            for status, repository in zip(statuses, repositories, strict=True):
+                pinned += await self._held_backups(covered[status.id], repository)
             saved = await self._calls.save_volumes(job.node_id, repositories, policy, job.task_id, hostname, pinned)
         else:
-            saved = [await self._calls.save_state(repositories[0], policy.keep_s, images_in_use(self._store.view()))]
+            keep_s = guard.state_keep_s(self._store.view(), target.name, policy.keep_s)
+            saved = [await self._calls.save_state(repositories[0], keep_s, images_in_use(self._store.view()))]
         return {status.id: result for status, result in zip(statuses, saved, strict=True)}
+
+    async def _held_backups(self, subject: BackupSubject, repository: RepositoryAccess) -> list[str]:
+        """Return the ids of the backups that the next one must not delete, because of a deployer's changes."""
+
+        def guarded(view: StoreView) -> BackupStatus:
+            if (status := view.get(BACKUPS, subject.id)) is None:
+                raise precondition("the backup settings have changed")
+            return guard.reconciled(view, status, subject, self._clock.now())
+
+        if not guard.has_holds(guarded(self._store.view())):
+            return []
+        points = await self._calls.list_points(repository)
+
+        def resolve(tx: Transaction) -> list[str]:
+            status, pinned = guard.before_backup(guarded(tx), points)
+            tx.update(BACKUPS, status)
+            return sorted(pinned)
+
+        return await self._store.update(resolve)

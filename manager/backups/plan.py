@@ -21,6 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.manager.backups import guard
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
@@ -104,6 +105,7 @@ def reconciled(status: BackupStatus | None, covered: BackupSubject, now: float) 
 def retired(status: BackupStatus, has_target: bool, now: float) -> BackupStatus | None:
     """Return the status of something that is no longer backed up, or None if it is of no further use."""
     is_useful = has_target and status.latest is not None and now < status.updated_at + FORGET_AFTER_S
+    is_useful |= status.guard is not None and bool(status.guard.narrowings)
     return _unscheduled(status) if is_useful else None
 
 
@@ -140,10 +142,17 @@ def ended(
     )
 
 
-def request(tx: Transaction, covered: BackupSubject, work: BackupWork, now: float) -> BackupStatus:
-    """Ask the loop for a run that starts after this transaction, and return the stored status."""
+def request(
+    tx: Transaction, covered: BackupSubject, work: BackupWork, now: float, *, by_admin: bool = False
+) -> BackupStatus:
+    """Ask the loop for a run that starts after this transaction, and return the stored status.
+
+    A backup deletes expired ones only if an admin has requested it.
+    """
     stored = tx.get(BACKUPS, covered.id)
-    status = reconciled(stored, covered, now)
+    status = reconciled(guard.reconciled(tx, stored or BackupStatus(id=covered.id), covered, now), covered, now)
+    if work is BackupWork.BACKUP and not by_admin:
+        status = guard.with_extra_backup(status)
     status = with_work(status, work, requested=status.work(work).requested + 1)
     return (tx.update if stored else tx.create)(BACKUPS, replace(status, updated_at=now))
 

@@ -194,6 +194,8 @@ if TYPE_CHECKING:
     from swarmpy.model.storage.backup import BackupWork as BackupWork
     from swarmpy.model.storage.backup import LostData as LostData
     from swarmpy.model.storage.backup import SavedBackup as SavedBackup
+    from swarmpy.model.storage.backup_guard import BackupGuard as BackupGuard
+    from swarmpy.model.storage.backup_guard import BackupHold as BackupHold
     from swarmpy.model.storage.backup_target import BackupTarget as BackupTarget
     from swarmpy.model.storage.backup_target import RepositoryAccess as RepositoryAccess
     from swarmpy.model.storage.backup_target import TargetAccess as TargetAccess
@@ -250,6 +252,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.spec.autoscaling": "AutoscalingPolicy",
     "swarmpy.model.storage.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
     "swarmpy.model.spec.backup_policy": "BackupMode BackupPolicy",
+    "swarmpy.model.storage.backup_guard": "BackupGuard BackupHold",
     "swarmpy.model.storage.backup_target": "BackupTarget RepositoryAccess TargetAccess TargetCredentials",
     "swarmpy.model.cluster.cluster": "Cluster ClusterSpec JoinTokens",
     "swarmpy.model.spec.config": "Config ConfigSpec",

@@ -526,7 +526,9 @@ class BackupGuard(_message.Message):
     POLICY_FIELD_NUMBER: _builtins.int
     IS_OFF_FIELD_NUMBER: _builtins.int
     HOLDS_FIELD_NUMBER: _builtins.int
+    IS_EXTRA_FIELD_NUMBER: _builtins.int
     is_off: _builtins.bool
+    is_extra: _builtins.bool
     @_builtins.property
     def policy(self) -> _types_pb2.BackupPolicy: ...
     @_builtins.property
@@ -537,10 +539,11 @@ class BackupGuard(_message.Message):
         policy: _types_pb2.BackupPolicy | None = ...,
         is_off: _builtins.bool = ...,
         holds: _abc.Iterable[Global___BackupHold] | None = ...,
+        is_extra: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["policy", b"policy"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["holds", b"holds", "is_off", b"is_off", "policy", b"policy"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["holds", b"holds", "is_extra", b"is_extra", "is_off", b"is_off", "policy", b"policy"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -555,11 +558,13 @@ class BackupHold(_message.Message):
     KEEP_S_FIELD_NUMBER: _builtins.int
     INTERVAL_S_FIELD_NUMBER: _builtins.int
     NARROWING_FIELD_NUMBER: _builtins.int
+    REGULAR_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     through: _builtins.str
     keep_s: _builtins.float
     interval_s: _builtins.float
     narrowing: _builtins.str
+    regular: _builtins.int
     def __init__(
         self,
         *,
@@ -568,10 +573,11 @@ class BackupHold(_message.Message):
         keep_s: _builtins.float = ...,
         interval_s: _builtins.float = ...,
         narrowing: _builtins.str = ...,
+        regular: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_s", b"interval_s", "keep_s", b"keep_s", "narrowing", b"narrowing", "target", b"target", "through", b"through"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["interval_s", b"interval_s", "keep_s", b"keep_s", "narrowing", b"narrowing", "regular", b"regular", "target", b"target", "through", b"through"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -122,7 +122,8 @@ def verify(session: Session, everything: bool, detach: bool, services: Sequence[
 def accept(session: Session, volumes: Sequence[str]) -> int:
     """Accept the present data of volumes that have shrunk, or whose backups another stack has made.
 
-    Its backups are then restored by default, and the earlier ones expire as usual.
+    Its backups are then restored by default, and the earlier ones expire as usual. This also accepts that a deployer
+    has narrowed a volume's backups or turned them off.
     """
     return apply_to_each(session, volumes, lambda client, volume: client.backups.accept(volume))
 

@@ -78,6 +78,7 @@ class Condition(enum.StrEnum):
     MESH_CONVERSION_STUCK = "mesh_conversion_stuck"
     BACKUP_FAILED = "backup_failed"
     BACKUP_MISSING = "backup_missing"
+    BACKUP_NARROWED = "backup_narrowed"
     BACKUP_OVERDUE = "backup_overdue"
     BACKUP_DIVERGED = "backup_diverged"
     BACKUP_SHRUNK = "backup_shrunk"

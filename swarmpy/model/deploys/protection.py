@@ -44,16 +44,16 @@ def backup_interval_s(policy: BackupPolicy) -> float:
     return next_run_after(schedule, first_at) - first_at
 
 
-def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec) -> list[str]:
+def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec, *, by_admin: bool = True) -> list[str]:
     """Return warnings if a new or changed spec protects its data less than before, or less than it appears to."""
     known = () if before is None else set(_hazards(before))
     return [
-        *(() if before is None else _losses(before, spec)),
+        *(() if before is None else _losses(before, spec, by_admin)),
         *(hazard for hazard in _hazards(spec) if hazard not in known),
     ]
 
 
-def _losses(before: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
+def _losses(before: ServiceSpec, spec: ServiceSpec, by_admin: bool) -> Iterator[str]:
     if before.at_most_one and not spec.at_most_one:
         yield "it is no longer limited to at most one task, so two copies can run at once: see --at-most-one"
     old, new = before.backup, spec.backup
@@ -61,7 +61,10 @@ def _losses(before: ServiceSpec, spec: ServiceSpec) -> Iterator[str]:
         yield "its backups are turned off; the existing ones stay, and --backup-schedule turns them on again"
     elif old is not None and new is not None and new.keep_s and not 0 < old.keep_s <= new.keep_s:
         shorter, longer = format_keep(new.keep_s), format_keep(old.keep_s)
-        yield f"its next backup deletes those older than {shorter}; the retention was {longer}"
+        if by_admin:
+            yield f"its next backup deletes those older than {shorter}; the retention was {longer}"
+        else:
+            yield f"new backups are kept for only {shorter}; the existing ones keep their retention of {longer}"
     was, now = (version.task.placement.volume_affinity for version in (before, spec))
     is_required = now is VolumeAffinity.REQUIRE or (not now and new is not None)
     if was is VolumeAffinity.REQUIRE and not is_required and local_mounts(spec.task):

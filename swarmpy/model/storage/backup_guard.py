@@ -16,6 +16,7 @@ class BackupHold(Model, frozen=True):
         keep_s, interval_s: the earlier retention, which is 0 for forever, and the time between two scheduled backups.
         narrowing: how the change has narrowed the backups, if it has. The last backup from before then stays at any
             age, until an admin accepts the change.
+        regular: how many backups were made since that the earlier schedule or an admin has called for, up to three.
     """
 
     target: str = ""
@@ -23,6 +24,7 @@ class BackupHold(Model, frozen=True):
     keep_s: float = 0.0
     interval_s: float = 0.0
     narrowing: str = ""
+    regular: int = 0
 
 
 class BackupGuard(Model, frozen=True):
@@ -31,11 +33,13 @@ class BackupGuard(Model, frozen=True):
     Attributes:
         policy: those settings, with the name of the target filled in.
         is_off: the volume has been in use without backups since, and that change has been handled.
+        is_extra: a deploy, or a user who is not an admin, has requested the next backup.
     """
 
     policy: BackupPolicy = BackupPolicy()
     is_off: bool = False
     holds: tuple[BackupHold, ...] = ()
+    is_extra: bool = False
 
     @property
     def narrowings(self) -> list[str]:

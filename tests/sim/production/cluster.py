@@ -30,6 +30,7 @@ from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.api.swarm_images import SwarmImagesServicer
 from swarmpy.manager.api.transfers import TransfersServicer
 from swarmpy.manager.api.upgrades import UpgradesServicer
+from swarmpy.manager.backups.guard import track_backup_changes
 from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
@@ -112,7 +113,9 @@ class SimulatedCluster:
         self.ca = FakeCa(self.clock, self.dns)
         self._random_bytes, self._request_ids = random_bytes, itertools.count(1)
         self._api_store = GuardedStore(
-            store, (check_roles, check_changes, check_quotas), (check_not_halted, partial(track_deploys, self.clock))
+            store,
+            (check_roles, check_changes, check_quotas),
+            (check_not_halted, partial(track_deploys, self.clock), partial(track_backup_changes, self.clock)),
         )
         self._servicers: dict[str, object] = {
             "Control": control_servicer(
