@@ -8,10 +8,11 @@ import datetime
 import os
 import ssl
 import tempfile
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from ipaddress import IPv4Network
 from pathlib import Path
 from socket import IPPROTO_TCP, TCP_CORK
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from aiohttp import web
@@ -226,9 +227,10 @@ class EdgeRig:
         htpasswd: str = "",
         service_id: str = "web",
         excluded_sources: Sequence[str] = (),
+        resolved: Mapping[str, object] = MappingProxyType({}),
         **settings: object,
     ) -> None:
-        """Replace all routes, and wait until they are served."""
+        """Replace all routes, and wait until they are served. `resolved` has more fields of each `EdgeRoute`."""
         self._revision += 1
         spec = EdgeSpec(**{"http_port": self.http_port, "https_port": self.https_port, **settings})
         update = edge_pb2.EdgeUpdate(
@@ -236,7 +238,10 @@ class EdgeRig:
             complete=True,
             settings=to_proto(spec),
             acme_thumbprint="thumb-print_",
-            routes=[edge_pb2.EdgeRoute(service_id=service_id, spec=to_proto(r), htpasswd=htpasswd) for r in routes],
+            routes=[
+                edge_pb2.EdgeRoute(service_id=service_id, spec=to_proto(r), htpasswd=htpasswd, **resolved)
+                for r in routes
+            ],
             certificates=certificates,
             excluded_sources=excluded_sources,
             new_rules=self.new_rules,

@@ -1,5 +1,5 @@
 -- The actions that `haproxy.cfg` calls, as a Python `string.Template` that `config.py` fills in: a dollar sign is
--- written twice.
+-- written twice. Each thread has its own copy of the variables here.
 
 local waiting = Map.new("waiting.map", Map._str)
 
@@ -22,16 +22,17 @@ local function request_wake(service)
 end
 
 -- When the next request may reach each service that has just woken. All at once would overflow a task's listen backlog.
-local next_release_ms = {}
+local next_release_ms, threads = {}, nil
 
 local function wait_for_turn(service)
+    threads = threads or core.get_info().Nbthread
     local now = core.now()
     local now_ms = now.sec * 1000 + now.usec // 1000
     local turn_ms = next_release_ms[service] or 0
     if turn_ms < now_ms or turn_ms > now_ms + $wake_timeout_s * 1000 then  -- the latter if the clock was set back
         turn_ms = now_ms
     end
-    next_release_ms[service] = turn_ms + 1000 / $wake_clients_per_s
+    next_release_ms[service] = turn_ms + 1000 * threads / $wake_clients_per_s
     if turn_ms >= now_ms + 1 then  -- HAProxy 3.0 spins on a sleep of no time, until its watchdog kills it
         core.msleep(math.floor(turn_ms - now_ms))
     end
@@ -56,9 +57,6 @@ core.register_action("wait_for_task", {"http-req"}, function(txn)
     end
 end)
 
--- Logins that the worker has accepted. The key includes the digest of the htpasswd file, so a new file starts afresh.
-local accepted, count = {}, 0
-
 local function ask_worker(question)
     local socket = core.tcp()
     socket:settimeout(10)
@@ -68,14 +66,8 @@ local function ask_worker(question)
 end
 
 core.register_action("check_password", {"http-req"}, function(txn)
-    local question = txn:get_var("txn.users") .. " " .. txn:get_var("txn.login") .. "\n"
-    local verdict = accepted[question] or ask_worker(question)
-    if verdict == "allow" and not accepted[question] then
-        if count == 10000 then
-            accepted, count = {}, 0
-        end
-        accepted[question], count = verdict, count + 1
-    end
+    local verdict = ask_worker(txn:get_var("txn.users") .. " " .. txn:get_var("txn.login") .. "\n")
+    txn:set_var("txn.checked", verdict)
     txn:set_var("txn.verdict", verdict)
 end)
 

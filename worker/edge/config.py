@@ -11,9 +11,13 @@ from typing import Final, NamedTuple
 from swarmpy.daemon import haproxy
 from swarmpy.model.networking.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
 from swarmpy.model.networking.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
+from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES
+from swarmpy.worker.edge import option_rules
 
 MAX_ROUTES: Final = 1024
 """HAProxy cannot add backends at run time, so two backends of 10 kB each are preallocated per possible route."""
+GZIP_SLOTS: Final = range(MAX_ROUTES, MAX_ROUTES + MAX_COMPRESSED_ROUTES)
+"""Compression belongs to a backend. So a route with that option has a second slot, whose one backend is for HTTP."""
 MAX_CONNECTIONS: Final = 50_000
 WAIT_FOR_TASK_S: Final = 10
 CERTIFICATE_LIST: Final = "certificates.list"
@@ -83,6 +87,7 @@ class RouteOptions(NamedTuple):
         redirect_port: the port that the tasks listen on, which may appear in their redirects. It is set only if HAProxy
             must put the stripped prefix back into those redirects.
         cookie_path: the path of a sticky route.
+        rate: the limit, its period (s) and the route's ID, separated by `/`.
     """
 
     allow: str
@@ -93,6 +98,13 @@ class RouteOptions(NamedTuple):
     prefix: str
     redirect_port: str
     cookie_path: str
+    request_headers: str = ""
+    response_headers: str = ""
+    compress: str = ""
+    redirects: str = ""
+    rate: str = ""
+    auth: str = ""
+    pages: str = ""
 
 
 class ServerName(NamedTuple):
@@ -153,6 +165,7 @@ def render_config(
         | _field_fetches("option", "var(txn.options)", RouteOptions._fields, "|")
         | _field_fetches("guard", "var(txn.guard_options)", RouteOptions._fields, "|")
         | _field_fetches("server", "srv_name", ServerName._fields, ":")
+        | option_rules.placeholders(JAIL_DIRECTORY, user)
         | {f"{name}_table": table for name, table in COUNTER_TABLES._asdict().items()},
         jail=f"uid {user[0]}\n    gid {user[1]}\n    chroot {JAIL_DIRECTORY}" if user else "",
         admin_socket=ADMIN_SOCKET,
@@ -174,10 +187,16 @@ def render_config(
     if public_https_port:
         # A client of the PROXY protocol ports is relayed to a second frontend, so it uses two of HAProxy's connections.
         text += _render_relay(listeners, connections // 2, is_jailed=user is not None)
-    return text + "".join(
-        "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
+    backends = {
+        name: settings
         for slot in range(MAX_ROUTES)
         for name, settings in zip(backend_names(slot), (_HTTP_SETTINGS, _GRPC_SETTINGS), strict=True)
+    }
+    if new_rules:
+        backends |= {backend_names(slot)[0]: (*_HTTP_SETTINGS, *option_rules.GZIP_SETTINGS) for slot in GZIP_SLOTS}
+    return text + "".join(
+        "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
+        for name, settings in backends.items()
     )
 
 

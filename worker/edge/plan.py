@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Container, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Container, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from ipaddress import IPv4Network, ip_address
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from swarmpy.model.networking.endpoints import Backend, TargetPort, backends_for
 from swarmpy.model.networking.weights import task_weights
 from swarmpy.worker.dataplane.proxy.pool import backend_address
-from swarmpy.worker.edge.config import MAX_ROUTES, ServerName, backend_names
+from swarmpy.worker.edge.config import GZIP_SLOTS, MAX_ROUTES, ServerName, backend_names
 from swarmpy.worker.edge.maps import (
     CUT_OFF,
     MAP_NAMES,
@@ -141,19 +141,21 @@ def desired_contents(
         expecting_task: the IDs of the services whose requests wait longer; see `ServiceEndpoint.expects_task`.
         unresponsive: the addresses and ports of tasks on lost nodes, on which no request may be retried.
     """
-    slots = _assign_slots(table, current)
+    slots = _assign_slots(table.routes, range(MAX_ROUTES), current)
+    compressed = [f"{route_id}/gzip" for route_id in slots if table.routes[route_id].spec.compress]
+    gzip_slots = _assign_slots(compressed, GZIP_SLOTS, current)
     servers = dict.fromkeys(current.servers, False)
     waiting, latency, sticky, weights = {}, {}, {}, {}
     for route_id, slot in slots.items():
-        route = table.routes[route_id]
+        route, kinds = table.routes[route_id], [(slot, False), (slot, True)]
+        if gzip_slot := gzip_slots.get(f"{route_id}/gzip"):
+            kinds.append((gzip_slot, False))
         ready = backends_for(backends(route.service_id), TargetPort(route.spec.port))
         targets = [(backend, address) for backend in ready if (address := backend_address(backend, route.spec.port))]
         targets = [(backend, address) for backend, address in targets if address not in unresponsive]
         for (backend, address), weight in zip(targets, _weights([backend for backend, _ in targets]), strict=True):
-            for grpc in (False, True):
-                server = Server(
-                    slot, grpc, route_id, route.service_id, backend.task_id, *address, route.spec.backend_tls
-                )
+            for kind in kinds:
+                server = Server(*kind, route_id, route.service_id, backend.task_id, *address, route.spec.backend_tls)
                 servers[server] = True
                 if weight != 1:
                     weights[server] = weight
@@ -167,7 +169,7 @@ def desired_contents(
     # route's last servers stay enabled until the route has new servers. New requests wait instead of reaching them.
     last = (server for server, on in current.servers.items() if on and server.route_id in waiting)
     servers.update((server, True) for server in last if (server.address, server.port) not in unresponsive)
-    slot_map = {route_id: str(slot) for route_id, slot in slots.items()}
+    slot_map = {key: str(slot) for key, slot in (slots | gzip_slots).items()}
     maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}
     return HaproxyContents(maps, servers, weights)
 
@@ -194,16 +196,16 @@ def _weights(backends: Sequence[Backend]) -> list[int]:
     return [canary if backend.canary_weight else stable for backend in backends]
 
 
-def _assign_slots(table: RouteTable, current: HaproxyContents) -> dict[str, int]:
-    """Return each route's slot, which is the number of its pair of HAProxy backends.
+def _assign_slots(keys: Collection[str], pool: range, current: HaproxyContents) -> dict[str, int]:
+    """Return the slot from `pool` for each key of the `slots` map. A slot is the number of a route's HAProxy backends.
 
     An existing route keeps its slot. A new route gets a free slot, preferably one without a removed route's servers.
     """
-    slots = {route_id: int(slot) for route_id, slot in current.maps["slots"].items() if route_id in table.routes}
+    slots = {key: int(current.maps["slots"][key]) for key in keys if key in current.maps["slots"]}
     draining = {server.slot for server in current.servers}
     taken = set(map(int, current.maps["slots"].values()))
-    free = sorted(set(range(MAX_ROUTES)) - set(slots.values()), key=lambda s: (s in taken, s in draining, s))
-    return slots | dict(zip((route_id for route_id in table.routes if route_id not in slots), free, strict=False))
+    free = sorted(set(pool) - set(slots.values()), key=lambda s: (s in taken, s in draining, s))
+    return slots | dict(zip((key for key in keys if key not in slots), free, strict=False))
 
 
 def with_removed_routes(current: HaproxyContents, desired: HaproxyContents) -> HaproxyContents | None:
@@ -214,18 +216,22 @@ def with_removed_routes(current: HaproxyContents, desired: HaproxyContents) -> H
     gets a new ID, so it counts as removed. A route is not kept if another route needs its slot at once.
     """
     slots_in_use = set(desired.maps["slots"].values())
-    removed = {route_id for route_id, slot in current.maps["slots"].items() if slot not in slots_in_use}
+    removed = {key: int(slot) for key, slot in current.maps["slots"].items() if slot not in slots_in_use}
     if not removed:
         return None
     maps = dict(desired.maps)
     for name in MAPS_BY_ROUTE_ID:
-        kept = {key: value for key, value in current.maps[name].items() if not removed.isdisjoint(key.split("/"))}
+        kept = {key: value for key, value in current.maps[name].items() if removed.keys() & key.split("/")}
         maps[name] = maps[name] | kept
     removed_hosts = current.maps["hosts"].keys() - maps["hosts"].keys()
     for name in MAPS_BY_PATH:
         kept = {key: value for key, value in current.maps[name].items() if key.partition("/")[0] in removed_hosts}
         maps[name] = maps[name] | kept
-    servers = {server: on for server, on in current.servers.items() if server.route_id in removed}
+    servers = {
+        server: on
+        for server, on in current.servers.items()
+        if server.route_id in removed or removed.get(f"{server.route_id}/gzip") == server.slot
+    }
     weights = {server: weight for server, weight in current.weights.items() if server in servers}
     return HaproxyContents(maps, desired.servers | servers, desired.weights | weights)
 

@@ -27,7 +27,7 @@ from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.util.addresses import is_private_address
 from swarmpy.util.files import make_directory, write_atomic
-from swarmpy.worker.edge import config
+from swarmpy.worker.edge import config, option_rules
 from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener
 from swarmpy.worker.edge.maps import MAP_NAMES
@@ -244,6 +244,8 @@ class HaproxyProcess:
         self.create_directories()
         files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in (*MAP_NAMES, *ADMISSION_MAPS))), "")
         files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None, new_rules=settings.new_rules)
+        files[option_rules.SCRIPT_FILE] = option_rules.render_script("" if self._user else config.JAIL_DIRECTORY)
+        files[option_rules.LOGIN_CACHE_FILE] = ""
         files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
         files[_LISTENERS_FILE] = msgspec.json.encode(settings.listeners).decode()
         if not (self._directory / _FIRST_SOURCE_FILE).exists():

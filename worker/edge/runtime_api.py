@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import re
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from functools import lru_cache
 from operator import itemgetter
@@ -11,7 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.edge.config import CERTIFICATE_LIST, RELAY_BACKEND
+from swarmpy.worker.edge.config import CERTIFICATE_LIST, COUNTER_TABLES, RELAY_BACKEND
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.plan import Command, HaproxyContents, Server
 
@@ -19,7 +20,7 @@ TIMEOUT_S: Final = 10.0
 MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's buffers
 _WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|()-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
-_TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*http_req_cnt=(\d+)")
+_TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*?(?:gpc0=(\d+) )?http_req_cnt=(\d+)")
 _STREAM_ROW: Final = re.compile(r"(0x[0-9a-f]+): .* be=(\S+) srv=(\S+) ")
 _RETRYABLE_METHODS: Final = ("0", "1", "2")  # HAProxy's numbers for OPTIONS, GET and HEAD
 _BODYLESS: Final = 0x40  # a bit of a message's flags
@@ -114,9 +115,15 @@ class RuntimeApi:
         return await asyncio.to_thread(_parse_stats, lines) if lines else {}
 
     async def read_counters(self, table: str) -> dict[str, int]:
-        """Return the responses that one of `COUNTER_TABLES` has counted, by `Server.path`."""
-        lines = await self._query(("show", "table", table))
-        return {entry[1]: int(entry[2]) for line in lines if (entry := _TABLE_ENTRY.match(line))}
+        """Return the responses that one of `COUNTER_TABLES` has counted, by `Server.path`.
+
+        The count of fast responses includes the `gpc0` of the other tables.
+        """
+        counts: Counter[str] = Counter()
+        for name in COUNTER_TABLES if table == COUNTER_TABLES.fast else (table,):
+            for entry in filter(None, map(_TABLE_ENTRY.match, await self._query(("show", "table", name)))):
+                counts[entry[1]] += int(entry[3] if name == table else entry[2] or 0)
+        return dict(+counts)
 
     async def read_retryable_connections(self, servers: Collection[Server]) -> set[ServerConnection]:
         """Return the connections to these servers whose request HAProxy would retry if the connection failed now."""

@@ -23,11 +23,25 @@ def short_digest(text: str) -> str:
 
 
 class Route(Model, frozen=True):
-    """A service's route. `htpasswd` is the content of the secret that `spec.basic_auth` names."""
+    """A service's route. `htpasswd` is the content of the secret that `spec.basic_auth` names.
+
+    The pages are the contents of its configs, and `auth_service_id` is empty if its auth service does not exist.
+    """
 
     service_id: str
     spec: RouteSpec
     htpasswd: str = ""
+    auth_service_id: str = ""
+    error_page: bytes = b""
+    maintenance_page: bytes = b""
+
+    @property
+    def auth_route(self) -> Route | None:
+        """The route for the requests to the auth service, which no host leads to."""
+        if not (self.spec.forward_auth and self.auth_service_id):
+            return None
+        port = self.spec.forward_auth.port
+        return Route(service_id=self.auth_service_id, spec=RouteSpec(host=f"forward-auth:{port}", port=port))
 
     @property
     def id(self) -> str:
@@ -71,7 +85,14 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
         routes.pop(RouteSpec(host=key.host, port=0, path=key.path).address, None)
     for message in update.routes:
         spec = from_proto(message.spec, RouteSpec)
-        routes[spec.address] = Route(service_id=message.service_id, spec=spec, htpasswd=message.htpasswd)
+        routes[spec.address] = Route(
+            service_id=message.service_id,
+            spec=spec,
+            htpasswd=message.htpasswd,
+            auth_service_id=message.auth_service_id,
+            error_page=message.error_page,
+            maintenance_page=message.maintenance_page,
+        )
     for host in update.removed_certificates:
         certificates.pop(host, None)
     for certificate in update.certificates:

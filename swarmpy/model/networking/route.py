@@ -119,6 +119,14 @@ class RouteSpec(Model, frozen=True):
         return is_below(path, self.path)
 
 
+def closed_route(route: RouteSpec) -> RouteSpec:  # COMPAT(0.10.0): the rules of 0.8.0 ignore forward auth
+    """Return a route for which the last release's rules admit no one, even by another spelling of its path.
+
+    All routes of a service with forward auth need this, since those rules would let identity headers pass.
+    """
+    return replace(route, maintenance=True, basic_auth=route.basic_auth or "forward-auth", forward_auth=None)
+
+
 def is_below(path: str, prefix: str) -> bool:
     """Return whether a path is `prefix`, or continues it with more segments."""
     return f"{path}/".startswith(f"{prefix.removesuffix('/')}/")

@@ -1,0 +1,157 @@
+"""Forward auth in a real HAProxy, with a scripted auth service."""
+
+import asyncio
+import json
+
+import pytest
+import pytest_asyncio
+from aiohttp import web
+
+from swarmpy.model.networking.route_options import ForwardAuthSpec
+from swarmpy.model.reports.version_counts import VersionCounts
+from tests.support.edge import LOCALHOST, TARGET, backend
+from tests.support.edge_site import HOST, new_rig, plain, seen_by_task
+from tests.support.ports import free_port
+from tests.support.route_options import client_of, serving
+
+pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy"), pytest.mark.asyncio(loop_scope="module")]
+
+AUTH = ForwardAuthSpec("login", TARGET, "/check?realm=a")
+RESOLVED = {"auth_service_id": "login"}
+ANN = "Cookie: user=ann"
+
+
+class AuthService:
+    """Admits a request with the cookie `user`. The cookie `reply` selects an unusual response."""
+
+    def __init__(self):
+        self.requests, self.port = [], 0
+
+    async def handle(self, request):
+        self.requests.append((request.method, request.raw_path, {k.lower(): v for k, v in request.headers.items()}))
+        reply = request.cookies.get("reply")
+        if reply == "drop":
+            request.transport.close()
+        if reply == "error":
+            return web.Response(status=500)
+        if reply in ("chunked", "huge"):
+            response = web.StreamResponse(status=403)
+            await response.prepare(request)
+            for _ in range(2):
+                await response.write(b"no" * (50_000 if reply == "huge" else 1))
+            return response
+        cookies = [("Set-Cookie", "a=1"), ("Set-Cookie", "b=2")]
+        if not (user := request.cookies.get("user")):
+            return web.Response(status=302, text="Log in", headers=[("Location", "https://login.test/"), *cookies])
+        identity = {"Remote-User": user, "X-Role": "staff", "Authorization": "Bearer issued"}
+        return web.Response(status=202, text="ok", headers=[*identity.items(), *(cookies if reply == "renew" else ())])
+
+
+@pytest_asyncio.fixture(loop_scope="module")
+async def auth(rig, app):
+    service = AuthService()
+    async with serving(service.handle) as service.port:
+        await rig.set_backends(backend("one", app.port), backend("auth", service.port, "login"))
+        await rig.set_routes(plain(forward_auth=AUTH), resolved=RESOLVED)
+        yield service
+
+
+async def test_the_auth_service_gets_the_real_request_and_nothing_forged(rig, auth):
+    route = plain(path="/app", strip_prefix=True, forward_auth=AUTH, request_headers=("X-Api-Key=for-the-task",))
+    await rig.set_routes(route, resolved=RESOLVED, trusted_proxies=(f"{LOCALHOST}/32",))
+    forged = ("X-Forwarded-Uri: /open", "X-Forwarded-Host: a.test", "X-Forwarded-Method: OPTIONS", "X-Original-Url: /")
+    seen = await seen_by_task(rig, "SHOP.test.", "/app/a?b=1", ANN, "X-Forwarded-For: 10.0.0.1, 192.0.2.1", *forged)
+    assert (seen["path"], seen["headers"]["x-api-key"]) == ("/a?b=1", "for-the-task")
+    expected = {"host": HOST, "x-forwarded-host": HOST, "x-forwarded-method": "GET", "x-forwarded-proto": "http"}
+    expected |= {"x-forwarded-uri": "/app/a?b=1", "x-forwarded-for": "192.0.2.1", "cookie": "user=ann"}
+    assert auth.requests == [("GET", "/check?realm=a", expected)]
+
+
+async def test_a_refusal_goes_to_the_client_with_every_cookie(rig, auth):
+    async with client_of(rig) as client:
+        async with client.post("/", data=b"order", allow_redirects=False) as response:
+            assert (response.status, response.headers["location"]) == (302, "https://login.test/")
+            assert (response.headers.getall("set-cookie"), await response.text()) == (["a=1", "b=2"], "Log in")
+        async with client.get(
+            "/", headers={"Cookie": "user=ann; reply=renew", "X-Reply-Set-Cookie": "c=3"}
+        ) as response:
+            assert sorted(response.headers.getall("set-cookie")) == ["a=1", "b=2", "c=3"]
+    assert (await rig.get(HOST, "/", "Cookie: reply=chunked"))[::2] == (403, b"nono")
+    assert (await rig.get(HOST, "/", "Cookie: reply=huge"))[::2] == (403, b"")
+    assert (await rig.get(HOST, "/", ANN)).status == 200
+
+
+async def test_no_client_can_forge_an_identity(rig, auth):
+    routes = plain(forward_auth=AUTH), plain(path="/role", forward_auth=AUTH, auth_headers=("X-Role", "Authorization"))
+    await rig.set_routes(*routes, plain("open.test"), resolved=RESOLVED)
+    names = ("Remote-User", "remote_user", "Remote.Groups", "X-Auth-Request-Email", "X-Role", "X_Role", "Authorization")
+    forged = [*(f"{name}: forged" for name in names), "Connection: Remote-User"]
+
+    async def identity(host, path):
+        headers = (await seen_by_task(rig, host, path, ANN, *forged))["headers"]
+        assert "remote" not in headers.get("connection", "").lower()
+        return {name: text for name, text in headers.items() if name in map(str.lower, names)}
+
+    assert await identity(HOST, "/") == {"remote-user": "ann", "authorization": "forged"}
+    assert await identity(HOST, "/role") == {"x-role": "staff", "authorization": "Bearer issued"}
+    assert await identity("open.test", "/") == {"authorization": "forged"}
+
+
+async def test_it_fails_closed(rig, app, auth):
+    for reply in ("drop", "error"):
+        assert (await rig.get(HOST, "/", f"{ANN}; reply={reply}")).status == 503
+    await rig.set_backends(backend("one", app.port), backend("auth", free_port(), "login"))
+    assert (await rig.get(HOST, "/", ANN)).status == 503
+    await rig.set_routes(plain(forward_auth=AUTH), resolved={"error_page": b"Sorry"})  # the service does not exist
+    assert (await rig.get(HOST, "/", ANN))[::2] == (503, b"Sorry")
+
+
+async def test_another_spelling_of_the_path_is_refused(rig, auth):
+    await rig.set_routes(
+        plain(), plain(path="/admin", forward_auth=AUTH), plain("b.test", forward_auth=AUTH), resolved=RESOLVED
+    )
+    for path in ("//admin", "/%61dmin", "/ADMIN", "/x/../admin"):
+        assert (await rig.get(HOST, path)).status == 400
+    assert (await rig.get("b.test", "/public/%2e%2e/admin", ANN)).status == 400
+
+
+async def test_concurrent_users_each_get_their_own_identity(rig, auth):
+    async def visit(client, user):
+        for _ in range(10):
+            async with client.get("/", headers={"Cookie": f"user={user}"}) as response:
+                assert json.loads(await response.read())["headers"]["remote-user"] == user
+
+    async with client_of(rig) as client:
+        await asyncio.gather(*(visit(client, f"user{number}") for number in range(30)))
+
+
+async def test_uploads_and_websockets_pass_without_the_worker(rig, auth):
+    await rig.stop_controller()
+    async with client_of(rig, cookies={"user": "ann"}) as client:
+        async with client.post("/echo", data=b"x" * 500_000) as response:
+            assert len(await response.read()) == 500_000
+        async with client.ws_connect("/ws") as socket:
+            await socket.send_str("hello")
+            assert await socket.receive_str() == "hello"
+    assert auth.requests[0][2]["x-forwarded-method"] == "POST"
+    await rig.restart_controller()
+
+
+async def test_refusals_are_no_evidence_for_the_tasks_rollout(rig, app, auth):
+    timed = backend("timed", app.port, analyzed_version=2, max_latency_s=30)
+    await rig.set_backends(timed, backend("auth", auth.port, "login"))
+    await rig.controller.take_version_counts()
+    assert [(await rig.get(HOST, "/", cookie)).status for cookie in ("A: b", "Cookie: reply=error", ANN)] == [
+        302,
+        503,
+        200,
+    ]
+    assert await rig.controller.take_version_counts() == (VersionCounts("web", 2, requests=1, timed=1),)
+
+
+async def test_the_last_releases_rules_close_the_services_routes(app):
+    async with new_rig() as rig:
+        rig.new_rules = False
+        await rig.set_tasks(one=app.port)
+        await rig.set_routes(plain(compress=True), plain(path="/admin", forward_auth=AUTH), resolved=RESOLVED)
+        assert [(await rig.get(HOST, path, ANN)).status for path in ("/admin", "//admin", "/")] == [503, 400, 503]
