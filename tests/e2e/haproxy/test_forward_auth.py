@@ -102,7 +102,8 @@ async def test_it_fails_closed(rig, app, auth):
         assert (await rig.get(HOST, "/", f"{ANN}; reply={reply}")).status == 503
     await rig.set_backends(backend("one", app.port), backend("auth", free_port(), "login"))
     assert (await rig.get(HOST, "/", ANN)).status == 503
-    await rig.set_routes(plain(forward_auth=AUTH), resolved={"error_page": b"Sorry"})  # the service does not exist
+    missing = {"error_page": b"Sorry"}  # no auth service
+    await rig.set_routes(plain(forward_auth=AUTH, error_page="page"), resolved=missing)
     assert (await rig.get(HOST, "/", ANN))[::2] == (503, b"Sorry")
 
 
