@@ -14,12 +14,14 @@ from swarmpy.api.v1 import backups_pb2_grpc
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, not_found, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import require_role, unfiltered, visible
+from swarmpy.manager.api.backup_files import BackupFiles
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_service
 from swarmpy.manager.backups import guard, plan
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use, is_named_after
 from swarmpy.manager.backups.histories import choose_history, reader_stamp
+from swarmpy.manager.backups.names import resolve
 from swarmpy.manager.backups.owners import claim_target
 from swarmpy.manager.backups.targets import (
     all_targets,
@@ -164,6 +166,12 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         for point in await self._calls.list_points(repository_access(access, request.volume)):
             fill(response.points.add(), point)
         return response
+
+    async def ReadBackup(self, request: pb.ReadBackupRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
+        view = self._store.view()
+        volume = resolve(view, request.volume)
+        target = target_of_volume(view, volume, request.target)
+        await BackupFiles(self._store, self._clock, self._calls, volume, target).read(request, context.write)
 
     async def RunBackups(self, request: pb.RunBackupsRequest, context: Any) -> pb.ListBackupsResponse:
         if request.work not in tuple(BackupWork):

@@ -8,6 +8,7 @@ error. The request id makes those retries idempotent.
 from __future__ import annotations
 
 import asyncio
+import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AbstractContextManager, aclosing
 from typing import Any, Final, Protocol, TypeVar
@@ -205,6 +206,9 @@ class ForwardingInterceptor(grpc.aio.ServerInterceptor):
         async def call(request: Any, context: Any) -> AsyncIterator[Any]:
             if not needs_leader or self._forwarder.consensus.is_leader:
                 await self._read_barrier(metadata)
+                if inspect.iscoroutinefunction(inner):  # it writes its responses itself
+                    await inner(request, context)
+                    return
                 responses = inner(request, context)
             else:
                 responses = self._forward_stream(method, request, context, metadata)

@@ -11,6 +11,7 @@ from swarmpy.api.v1 import restores_pb2 as pb
 from swarmpy.api.v1 import restores_pb2_grpc, transfers_pb2
 from swarmpy.errors import invalid, precondition
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.backup_files import BackupFiles
 from swarmpy.manager.api.backups import target_of_volume
 from swarmpy.manager.api.deploys import shown_deploy
 from swarmpy.manager.api.dump_checks import check_dumps_are_complete
@@ -19,6 +20,7 @@ from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.stack_restores import StackRestore, by_hand, find_point
 from swarmpy.manager.backups import lost_data, restores
 from swarmpy.manager.backups.calls import BackupCalls
+from swarmpy.manager.backups.names import resolve
 from swarmpy.manager.backups.owners import restorable_points
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.store.interface import ApiStore
@@ -57,6 +59,11 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         self._calls, self._destinations = calls, destinations
 
     async def RestoreVolumes(self, request: pb.RestoreVolumesRequest, context: Any) -> transfers_pb2.TransferResponse:
+        if request.HasField("path_restore"):
+            volume = resolve(self._store.view(), request.path_restore.volume)
+            target = target_of_volume(self._store.view(), volume, request.target)
+            files = BackupFiles(self._store, self._clock, self._calls, volume, target)
+            return await files.restore(request, new_id(self._random_bytes))
         request_id, backups = checked_request_id(request), await self._select_backups(request, _volumes(request))
 
         def change(tx: Transaction) -> VolumeTransfer:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import os
 from collections import defaultdict
-from collections.abc import AsyncGenerator, Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, aclosing
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
@@ -14,12 +14,14 @@ from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 from msgspec.structs import replace
 
 from swarmpy.backup.restic.bucket import check_bucket_exists
+from swarmpy.backup.restic.files import BackupReader
 from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.backup.restic.repository import Repository, Write, open_repository
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.backups.images import HeldImage, save_images
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, SavedBackup
+from swarmpy.model.storage.backup_files import PathRestore, RestoredFiles
 from swarmpy.model.storage.backup_history import OwnerRecord
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.util.suppress import suppress_code
@@ -81,6 +83,14 @@ class BackupCalls(Protocol):
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
     ) -> None: ...
 
+    async def restore_path(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, wanted: PathRestore, aside: str
+    ) -> RestoredFiles:
+        """Restore a path in a volume that is in use. The files that it replaces go to a new volume, `aside`."""
+
+    def reader(self, repository: RepositoryAccess, point: BackupPoint) -> AbstractAsyncContextManager[BackupReader]:
+        """Open a backup, to read its files on this manager."""
+
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         """Return when each of a node's plain local volumes was created."""
 
@@ -106,6 +116,7 @@ class ResticCalls:
     ) -> None:
         self._state_dir, self._node_name, self._snapshot, self._connect = state_dir, node_name, snapshot, connect
         self._queries = asyncio.Semaphore(MAX_QUERIES)
+        self._reads = asyncio.Semaphore(MAX_QUERIES)  # separate, since a download lasts as long as its client wants
         self._state_locks: defaultdict[str, RepositoryLock] = defaultdict(RepositoryLock)
 
     async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
@@ -187,6 +198,17 @@ class ResticCalls:
     ) -> None:
         async with self._connect(node_id) as node:
             await node.backups.load_dump(repository, point, task_id, command)
+
+    async def restore_path(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, wanted: PathRestore, aside: str
+    ) -> RestoredFiles:
+        async with self._connect(node_id) as node:
+            return await node.backups.restore_path(repository, point, wanted, aside)
+
+    @asynccontextmanager
+    async def reader(self, repository: RepositoryAccess, point: BackupPoint) -> AsyncIterator[BackupReader]:
+        async with self._reads, self.open(repository) as opened:
+            yield opened.reader(point)
 
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         async with self._connect(node_id) as node:

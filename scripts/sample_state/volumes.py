@@ -31,7 +31,7 @@ BACKUP_COMMANDS: Final = (
 TRANSFER_COMMANDS: Final = (
     "backup run ledger",
     "backup verify ledger",
-    "volume restore ledger",
+    "volume restore --yes ledger",
     "volume move --to node1 ledger",
     "volume import --node node1 imported {root}/pause.tar",
 )

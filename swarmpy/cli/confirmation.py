@@ -8,6 +8,7 @@ import click
 
 from swarmpy.cli.session import Session
 from swarmpy.deploy.console import format_effects as format_effects
+from swarmpy.errors import precondition
 
 _HELP: Final = "Do not prompt for confirmation."
 
@@ -34,6 +35,14 @@ def confirm(session: Session, warning: str, *, yes: bool = False) -> bool:
     if not accepted:
         stream.write("\n")
     return accepted
+
+
+def confirm_replacement(session: Session, warning: str, advice: str, *, yes: bool) -> bool:
+    """Like `confirm`, but a script without a terminal needs `--yes`. `advice` ends the error that says so."""
+    if not yes and not session.is_interactive:
+        session.echo(warning)
+        raise precondition(f"this would replace existing data, so nothing was changed: pass --yes to confirm{advice}")
+    return confirm(session, warning, yes=yes)
 
 
 def confirm_on_terminal(session: Session, warning: str, *, yes: bool) -> bool:

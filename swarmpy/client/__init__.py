@@ -194,6 +194,9 @@ if TYPE_CHECKING:
     from swarmpy.model.storage.backup import BackupWork as BackupWork
     from swarmpy.model.storage.backup import LostData as LostData
     from swarmpy.model.storage.backup import SavedBackup as SavedBackup
+    from swarmpy.model.storage.backup_files import BackupFile as BackupFile
+    from swarmpy.model.storage.backup_files import BackupPiece as BackupPiece
+    from swarmpy.model.storage.backup_files import RestoredFiles as RestoredFiles
     from swarmpy.model.storage.backup_guard import BackupGuard as BackupGuard
     from swarmpy.model.storage.backup_guard import BackupHold as BackupHold
     from swarmpy.model.storage.backup_target import BackupTarget as BackupTarget
@@ -250,6 +253,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.workload.attachment": "ContainerAttachment",
     "swarmpy.model.access.audit": "AuditPage",
     "swarmpy.model.spec.autoscaling": "AutoscalingPolicy",
+    "swarmpy.model.storage.backup_files": "BackupFile BackupPiece RestoredFiles",
     "swarmpy.model.storage.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
     "swarmpy.model.spec.backup_policy": "BackupMode BackupPolicy",
     "swarmpy.model.storage.backup_guard": "BackupGuard BackupHold",

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.api.v1 import backups_pb2 as pb
@@ -12,6 +12,7 @@ from swarmpy.errors import precondition
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, BackupStatus, BackupWork, LostData, SavedBackup, barred_status_id
+from swarmpy.model.storage.backup_files import BackupPiece, PathRestore, RestoredFiles
 from swarmpy.model.storage.backup_target import (
     BackupTarget,
     RepositoryAccess,
@@ -211,6 +212,51 @@ class Backups:
         response = await self._call(self._restores.RestoreVolumes, request, TARGET_TIMEOUT_S)
         return from_proto(response.transfer, VolumeTransfer)
 
+    def read(
+        self,
+        volume: str,
+        path: str = "",
+        *,
+        download: bool = False,
+        at: float = 0.0,
+        backup: str = "",
+        target: str = "",
+    ) -> AsyncGenerator[BackupPiece]:
+        """Yield the list of a backup's files at or below `path`, which starts at the volume's root.
+
+        Args:
+            download: yield the content instead: that of a file or of a dump, or a tar archive of a directory.
+            at, backup: as in `restore`.
+        """
+        request = pb.ReadBackupRequest(
+            volume=volume, path=path, is_download=download, at=at, backup=backup, target=target
+        )
+        return self._call.stream(lambda: self._stub.ReadBackup(request), lambda piece: from_proto(piece, BackupPiece))
+
+    async def restore_path(
+        self,
+        volume: str,
+        path: str,
+        *,
+        replace: bool = False,
+        at: float = 0.0,
+        backup: str = "",
+        node: str = "",
+        target: str = "",
+    ) -> tuple[VolumeTransfer, RestoredFiles]:
+        """Restore one file or directory while the volume's tasks run, and return the ended transfer and the counts.
+
+        Args:
+            replace: also replace files that differ from the backup. The transfer's `kept` volume then has them.
+            at, backup: as in `restore`.
+        """
+        request = restores_pb2.RestoreVolumesRequest(
+            request_id=self._call.request_id(), at=at, backup=backup, node=node, target=target
+        )
+        fill(request.path_restore, PathRestore(volume=volume, path=path, replace=replace))
+        response = await self._call(self._restores.RestoreVolumes, request, _WORK_TIMEOUT_S)
+        return from_proto(response.transfer, VolumeTransfer), from_proto(response.files, RestoredFiles)
+
     async def plan_stack_restore(self, stack: str, *, force: bool = False) -> StackRestorePlan:
         """Return what `restore_stack` would do, or raise the error with which it would refuse.
 
@@ -276,6 +322,15 @@ class NodeBackups:
         fill(request.repository, repository)
         fill(request.point, point)
         await self._call(self._stub.RestoreFiles, request, _WORK_TIMEOUT_S)
+
+    async def restore_path(
+        self, repository: RepositoryAccess, point: BackupPoint, wanted: PathRestore, aside: str
+    ) -> RestoredFiles:
+        request = pb.RestoreFilesRequest(aside=aside)
+        fill(request.repository, repository)
+        fill(request.point, point)
+        fill(request.path_restore, wanted)
+        return from_proto(await self._call(self._stub.RestoreFiles, request, _WORK_TIMEOUT_S), RestoredFiles)
 
     async def load_dump(
         self, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]

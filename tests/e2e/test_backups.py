@@ -131,8 +131,8 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
 
         (data_dir(node, "shop_a") / "files/program").unlink()
         table.write_text("a mistake")
-        await run(node, "volume", "restore", "shop_a")
-        restored = await run(node, "volume", "restore", "shop_db")
+        await run(node, "volume", "restore", "--yes", "shop_a")
+        restored = await run(node, "volume", "restore", "--yes", "shop_db")
         assert (describe(data_dir(node, "shop_a")), digest(table)) == (expected, dumped)
         (kept,) = re.findall(r"shop_db\.replaced-\w+", restored.out)
         assert (data_dir(node, kept) / "table").read_text() == "a mistake"
@@ -250,7 +250,7 @@ async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):
         await run(survivor, *join.split())
         assert not await new.client.volumes.list()
         await swarm.running("shop_db", 1)  # the survivor has its name and its data
-        recovered = await run(new, "swarm", "restore", "--volumes", "--yes")
+        recovered = await run(new, "swarm", "restore", "--volumes")
         assert "shop_a (shop_files.1, was on node node1): restore from its backup" in recovered.out
         assert "shop_db" not in recovered.out
         await swarm.running("shop_files", 1)

@@ -20,6 +20,7 @@ from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.errors import precondition
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup_files import PathRestore
 from swarmpy.model.storage.backup_history import without_other_swarms
 from swarmpy.model.storage.backup_order import divergence_error, rival_backups, select_point
 from swarmpy.model.storage.backup_target import RepositoryAccess
@@ -79,6 +80,8 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         from swarmpy.worker.backup.restore import restore_files
         from swarmpy.worker.backup.save import data_directory
 
+        if request.HasField("path_restore"):
+            return await self._restore_path(request)
         _, volumes = await self._apis()
         async with self._open(request.repository) as repository:
             await repository.points()  # fails soon if this node cannot reach the target
@@ -86,6 +89,18 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             await restore_files(repository, from_proto(request.point, BackupPoint), data, self._clock)
         await volumes.date_restored(request.destination, request.repository.volume, request.point.created_at)
         return pb.RestoredFiles()
+
+    async def _restore_path(self, request: pb.RestoreFilesRequest) -> pb.RestoredFiles:
+        from swarmpy.worker.backup.restore_path import restore_path
+        from swarmpy.worker.backup.save import data_directory
+
+        (api, volumes), response = await self._apis(), pb.RestoredFiles()
+        point, wanted = from_proto(request.point, BackupPoint), from_proto(request.path_restore, PathRestore)
+        async with self._open(request.repository) as repository:
+            await data_directory(volumes, wanted.volume)
+            reader, catalog = repository.reader(point), api.containers.volume_catalog
+            fill(response, await restore_path(reader, point, wanted, request.aside, catalog, self._clock))
+        return response
 
     async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:
         from swarmpy.worker.backup.commands import run_restore

@@ -131,7 +131,7 @@ class BackupsServicer:
         raise NotImplementedError('Method not implemented!')
 
     def ReadBackup(self, request, context):
-        """Lists or downloads files of one backup. The first response names the backup.
+        """Lists or downloads files of one backup. One of the first responses names the backup.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

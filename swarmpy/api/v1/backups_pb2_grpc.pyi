@@ -43,7 +43,7 @@ class BackupsStub:
     ListPoints: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]
     """Reads the list of a volume's backups from its target."""
     ReadBackup: _grpc.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]
-    """Lists or downloads files of one backup. The first response names the backup."""
+    """Lists or downloads files of one backup. One of the first responses names the backup."""
     RunBackups: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
     AcceptVolume: _grpc.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]
@@ -66,7 +66,7 @@ class BackupsAsyncStub(BackupsStub):
     ListPoints: _aio.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]  # type: ignore[assignment]
     """Reads the list of a volume's backups from its target."""
     ReadBackup: _aio.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]  # type: ignore[assignment]
-    """Lists or downloads files of one backup. The first response names the backup."""
+    """Lists or downloads files of one backup. One of the first responses names the backup."""
     RunBackups: _aio.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]  # type: ignore[assignment]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
     AcceptVolume: _aio.UnaryUnaryMultiCallable[_backups_pb2.VolumeBackupsRequest, _backups_pb2.BackupsResponse]  # type: ignore[assignment]
@@ -128,7 +128,7 @@ class BackupsServicer(metaclass=_abc_1.ABCMeta):
         request: _backups_pb2.ReadBackupRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_abc.Iterator[_backups_pb2.ReadBackupResponse], _abc.AsyncIterator[_backups_pb2.ReadBackupResponse]]:
-        """Lists or downloads files of one backup. The first response names the backup."""
+        """Lists or downloads files of one backup. One of the first responses names the backup."""
 
     @_abc_1.abstractmethod
     def RunBackups(

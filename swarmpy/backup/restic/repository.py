@@ -16,6 +16,7 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
+from swarmpy.backup.restic.files import STREAM_FILE, BackupReader
 from swarmpy.backup.restic.process import (
     CHUNK_BYTES,
     ResticCommand,
@@ -71,7 +72,6 @@ _LIST_OPTIONS: Final = tuple(f"--option={kind}.connections=32" for kind in (S3, 
 
 There may be tens of thousands of snapshots, and without a cache each needs its own request.
 """
-_STREAM_FILE: Final = "data"
 _READ_STREAM: Final = 'cat "$1" && test -s "$2"'
 """A shell command that reads a stream, and succeeds only if the producer has confirmed that the stream is complete.
 
@@ -226,7 +226,7 @@ class Repository:
                 *self._backup_options(*tags),
                 *(f"--tag={reference}" for reference in references),
                 "--stdin-filename",
-                _STREAM_FILE,
+                STREAM_FILE,
             )
             async with self._command.start(*options, "--stdin-from-command", "--", *source) as output:
                 await produce(partial(_write_all, write_end))
@@ -270,9 +270,12 @@ class Repository:
         options = ("--no-lock", "--sparse", "--exclude-xattr=security.selinux", "--target=.")
         await self._run("restore", *options, point.id, wrapper=wrapper)
 
+    def reader(self, point: BackupPoint) -> BackupReader:
+        return BackupReader(self._command, point)
+
     def read_stream(self, point: BackupPoint) -> contextlib.AbstractAsyncContextManager[asyncio.StreamReader]:
         """Yield a reader of what `save_stream` has saved. The block must read all of it, or raise."""
-        return self._command.start("dump", "--no-lock", point.id, _STREAM_FILE)
+        return self._command.start("dump", "--no-lock", point.id, STREAM_FILE)
 
     async def verify(self, point: BackupPoint, part: int = 0) -> None:
         """Check that the backup `point` exists and that no backup lacks data. Then download and authenticate the data.

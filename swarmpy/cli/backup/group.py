@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import click
 
+from swarmpy.cli.backup.files import download, files
 from swarmpy.cli.backup.target import target
 from swarmpy.cli.batch import apply_to_each, collect_each_async
 from swarmpy.cli.confirmation import confirm, yes_option
@@ -17,6 +18,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.polling import continuing_note, with_waits_printed
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.restore import restore
+from swarmpy.cli.volume.transfers import format_age
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.reports.operation import Operation
@@ -56,6 +58,8 @@ def backup() -> None:
 
 backup.add_command(target)
 backup.add_command(restore)
+backup.add_command(files)
+backup.add_command(download)
 
 
 @backup.command()
@@ -74,6 +78,8 @@ def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name:
         columns = POINT_COLUMNS if volume in found else POINT_COLUMNS | {"VOLUME": "Volume"}
         rows = [_point_row(point, name, session.now()) for name, point in points]
         show_list(session, columns, rows, format_=format_, quiet=quiet)
+        if rejected := [point.short_id for _, point in points if point.is_rejected]:
+            session.warn(f"Note: made by a clone, and restored only with --backup: {', '.join(rejected)}")
         if shrunk := [point.short_id for _, point in points if point.shrunk_from_bytes]:
             more = f" and {len(shrunk) - 1} more" if len(shrunk) > 1 else ""
             session.warn(f"Warning: shrunk, and restored only with --backup: {shrunk[0]}{more}")
@@ -117,14 +123,21 @@ def verify(session: Session, everything: bool, detach: bool, services: Sequence[
 
 
 @backup.command()
-@click.argument("volumes", metavar="VOLUME...", nargs=-1, required=True)
+@click.option("--state", "of_swarm", is_flag=True, help="Choose this swarm's backups of its state over a clone's.")
+@click.option("--target", "target_name", default="", metavar="NAME", help="With --state, the target of those backups.")
+@click.argument("volumes", metavar="[VOLUME...]", nargs=-1)
 @click.pass_obj
-def accept(session: Session, volumes: Sequence[str]) -> int:
-    """Accept the present data of volumes that have shrunk, or whose backups another stack has made.
+def accept(session: Session, of_swarm: bool, target_name: str, volumes: Sequence[str]) -> int:
+    """Accept the present data of volumes that have shrunk, or whose backups another stack or a clone has made.
 
     Its backups are then restored by default, and the earlier ones expire as usual. This also accepts that a deployer
     has narrowed a volume's backups or turned them off.
     """
+    if of_swarm == bool(volumes) or (target_name and not of_swarm):
+        raise usage_error("specify either volumes or --state; --target requires --state")
+    if of_swarm:
+        session.run(lambda client: client.backups.accept("", target=target_name))
+        return 0
     return apply_to_each(session, volumes, lambda client, volume: client.backups.accept(volume))
 
 
@@ -221,8 +234,8 @@ def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
     session.echo(f"{verb} {status.label}: backup {status.latest.short_id} in {status.target} ({size}){checked}")
     if checked and status.volume and status.latest.is_stream:
         session.warn(f"The dump was not loaded. To test that: swarmpy volume restore --as NEW_NAME {status.volume}")
-    if status.shrinkage:
-        session.warn(f"Error: {status.label}: {status.shrinkage}: see `swarmpy alert issues`")
+    if doubt := status.divergence or status.shrinkage:
+        session.warn(f"Error: {status.label}: {doubt}: see `swarmpy alert issues`")
         return 1
     if not status.latest.size_bytes:
         session.warn(
@@ -245,7 +258,7 @@ def _status_row(status: BackupStatus, now: float) -> dict[str, Any]:
         "Node": status.node,
         "Target": status.target,
         "Schedule": status.schedule,
-        "LastBackup": format_ago(latest.created_at, now) if latest else "",
+        "LastBackup": format_age(latest, now) if latest else "",
         "Size": units.human_bytes(latest.size_bytes) if latest else "",
         "Verified": format_ago(trial.ended_at, now) + extent if trial.ended_at and not trial.error else "",
         "Status": status.state(now).value,
@@ -257,7 +270,7 @@ def _point_row(point: BackupPoint, volume: str, now: float) -> dict[str, Any]:
     return {
         "ID": point.short_id,
         "Time": format_timestamp(int(point.created_at)),
-        "Age": format_ago(point.created_at, now),
+        "Age": format_age(point, now),
         "Size": units.human_bytes(point.size_bytes),
         "Type": "state" if not volume else "dump" if point.is_stream else "files",
         "Node": point.node,

@@ -31,7 +31,7 @@ def open_archive(path: str) -> IO[bytes]:
         raise SwarmError(Code.NOT_FOUND, f"cannot read {path}: {(error.strerror or str(error)).lower()}") from error
 
 
-def write_archive(session: Session, output: str, chunks: ChunkSource) -> None:
+def write_archive(session: Session, output: str, chunks: ChunkSource, mode: int = 0o666) -> None:
     """Write the chunks from `chunks` to the file `output`, or to stdout if `output` is empty.
 
     Raises:
@@ -51,7 +51,7 @@ def write_archive(session: Session, output: str, chunks: ChunkSource) -> None:
     try:
         with os.fdopen(descriptor, "wb") as out:
             session.run(lambda client: _write(chunks(client), out))
-        Path(temp_path).chmod(0o666 & ~_umask())
+        Path(temp_path).chmod(mode & ~_umask())
         Path(temp_path).replace(target)
     except OSError as error:
         raise _write_error(output, error) from error

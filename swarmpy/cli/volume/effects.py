@@ -15,20 +15,20 @@ async def data_at_stake(client: Client, plan: TransferPlan) -> list[str]:
     """Describe what happens to each existing copy of a transfer's volumes. The list is empty if no copy exists."""
     transfer, node_ids, effects = plan.transfer, {node.id for node in await client.nodes.list()}, []
     for volume in (volume for volume in transfer.volumes if volume not in plan.missing):
-        if await _may_have(client, transfer.node_id, volume):
+        if await may_have(client, transfer.node_id, volume):
             effects.append(
                 f"the present data of {volume} on node {transfer.node_name} is replaced, and kept there under another "
                 "name until you remove it"
             )
         is_left = not transfer.is_in_place and transfer.old_node_id in node_ids
-        if is_left and await _may_have(client, transfer.old_node_id, volume):
+        if is_left and await may_have(client, transfer.old_node_id, volume):
             effects.append(
                 f"the present data of {volume} stays on node {transfer.old_node_name}, but no replica returns to it"
             )
     return effects
 
 
-async def _may_have(client: Client, node_id: str, volume: str) -> bool:
+async def may_have(client: Client, node_id: str, volume: str) -> bool:
     """Return false only if the node confirms that it has no such volume."""
     try:
         await client.on_node(node_id).volumes.get(volume)

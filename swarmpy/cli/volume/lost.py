@@ -12,10 +12,12 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from swarmpy.cli.confirmation import confirm
+from swarmpy.cli.confirmation import confirm_replacement
 from swarmpy.cli.session import Session
+from swarmpy.cli.volume.effects import may_have
 from swarmpy.cli.volume.transfers import announce, follow
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.node import Capability
 from swarmpy.model.storage.backup import LostData
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.util.aio.exception_groups import unwrap_exception_group
@@ -31,9 +33,10 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
         session.echo("No replica has its data on a node that is down.")
         return 0
     summary = "\n".join(map(_describe, lost))
-    if yes:
+    warning = f"{summary}\nA restore discards the writes since its backup, even if the node returns."
+    if yes or not (session.is_interactive or session.run(lambda client: _replaces_data(client, lost))):
         session.echo(summary)
-    elif not confirm(session, f"{summary}\nA restore discards the writes since its backup, even if the node returns."):
+    elif not confirm_replacement(session, warning, "", yes=False):
         return 1
     errors = session.run(lambda client: VolumeRecovery(session, client, lost, at).run())
     for message in errors:
@@ -45,6 +48,16 @@ def restore_lost(session: Session, *, at: float, yes: bool) -> int:
         remove = f"{session.command_prefix} node rm {' '.join(node.id for node in down)}"
         session.echo(f"\nTo remove the nodes that are down: {demote}{remove}")
     return 1 if errors else 0
+
+
+async def _replaces_data(client: Client, lost: Sequence[LostData]) -> bool:
+    """Return whether a node that is up has a volume with the name of one that is to be restored."""
+    volumes = {loss.source for loss in lost if loss.has_backups and not loss.node_id}
+    for node in await client.nodes.list():
+        for volume in volumes if not node.is_down and Capability.CONTAINER in node.description.capabilities else ():
+            if await may_have(client, node.id, volume):
+                return True
+    return False
 
 
 def _describe(lost: LostData) -> str:
@@ -127,8 +140,8 @@ class VolumeRecovery:
         times = {}
         for replica in replicas:
             points = await self._client.backups.points(self._volumes[replica][0])
-            usable = (point for point in points if point.began_by(self._at) and not point.shrunk_from_bytes)
-            times[replica] = max((point.created_at for point in usable), default=0.0)
+            trusted = (point for point in reversed(points) if not (point.shrunk_from_bytes or point.is_rejected))
+            times[replica] = next((point.created_at for point in trusted if point.began_by(self._at)), 0.0)
         return held_back(times, (await self._client.services.get(service)).service.desired_replicas)
 
     async def _follow(self, transfer: VolumeTransfer) -> None:

@@ -21,6 +21,7 @@ from swarmpy.cli.volume.effects import data_at_stake
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import precondition
 from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.removed_volume import original_name
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferPlan, VolumeTransfer
 from swarmpy.util import units
 
@@ -174,7 +175,11 @@ def announce(session: Session, transfer: VolumeTransfer) -> None:
 
 
 def describe_age(session: Session, point: BackupPoint) -> str:
-    return f"{format_timestamp(int(point.created_at))} ({format_ago(point.created_at, session.now()).lower()})"
+    return f"{format_timestamp(int(point.created_at))} ({format_age(point, session.now()).lower()})"
+
+
+def format_age(point: BackupPoint, now: float) -> str:
+    return "Dated in the future" if point.is_dated_after(now) else format_ago(point.created_at, now)
 
 
 async def follow(session: Session, client: Client, transfer: VolumeTransfer) -> None:
@@ -205,7 +210,10 @@ def _data_location(transfer: VolumeTransfer) -> str:
 
 def print_leftovers(session: Session, transfer: VolumeTransfer) -> None:
     for name in transfer.kept:
-        session.echo(f"The previous data is kept; to delete it: swarmpy volume rm --node {transfer.node_name} {name}")
+        where = f"--node {transfer.node_name} {name}"
+        if original_name(name):
+            session.echo(f"To get the previous data back: swarmpy volume recover {where}")
+        session.echo(f"The previous data is kept; to delete it: swarmpy volume rm {where}")
     if transfer.message:
         session.warn(f"Warning: {transfer.message}")
 

@@ -64,7 +64,7 @@ class Remedies(Actor):
         model.note_cancel(self.cluster)
         model.waits.clear()
         earlier = {transfer.id for transfer in self.cluster.transfers()}
-        result = await run_command(self.cluster, *command)
+        result = await run_command(self.cluster, *command, answer="y" if command[:2] == ("volume", "restore") else None)
         model.log.append(result.output.strip())
         model.disturbed.update(one.id for one in self.cluster.transfers() if one.id not in earlier)
         return result.output if result.has_failed else ""
