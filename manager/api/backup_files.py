@@ -38,10 +38,10 @@ class BackupFiles:
         self._store, self._clock, self._calls, self._volume, self._target = store, clock, calls, volume, target
 
     async def read(
-        self, request: backups_pb2.ReadBackupRequest, write: Callable[[backups_pb2.ReadBackupResponse], Awaitable[None]]
+        self, request: backups_pb2.ReadBackupRequest, write: Callable[[backups_pb2.BackupPiece], Awaitable[None]]
     ) -> None:
         async def send(piece: BackupPiece) -> None:
-            fill(response := backups_pb2.ReadBackupResponse(), piece)
+            fill(response := backups_pb2.BackupPiece(), piece)
             await write(response)
 
         def send_files(files: Sequence[BackupFile]) -> Awaitable[None]:

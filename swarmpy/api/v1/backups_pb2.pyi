@@ -844,7 +844,6 @@ class ReadBackupRequest(_message.Message):
     BACKUP_FIELD_NUMBER: _builtins.int
     PATH_FIELD_NUMBER: _builtins.int
     IS_DOWNLOAD_FIELD_NUMBER: _builtins.int
-    IS_RECURSIVE_FIELD_NUMBER: _builtins.int
     volume: _builtins.str
     target: _builtins.str
     """empty: the volume's, or else the oldest"""
@@ -855,8 +854,6 @@ class ReadBackupRequest(_message.Message):
     path: _builtins.str
     """relative to the volume's root; empty: the root, or the dump"""
     is_download: _builtins.bool
-    is_recursive: _builtins.bool
-    """for a listing"""
     def __init__(
         self,
         *,
@@ -866,18 +863,17 @@ class ReadBackupRequest(_message.Message):
         backup: _builtins.str = ...,
         path: _builtins.str = ...,
         is_download: _builtins.bool = ...,
-        is_recursive: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "is_download", b"is_download", "is_recursive", b"is_recursive", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "backup", b"backup", "is_download", b"is_download", "path", b"path", "target", b"target", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___ReadBackupRequest: _TypeAlias = ReadBackupRequest  # noqa: Y015
 
 @_typing.final
-class ReadBackupResponse(_message.Message):
+class BackupPiece(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
     POINT_FIELD_NUMBER: _builtins.int
@@ -902,7 +898,7 @@ class ReadBackupResponse(_message.Message):
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
-Global___ReadBackupResponse: _TypeAlias = ReadBackupResponse  # noqa: Y015
+Global___BackupPiece: _TypeAlias = BackupPiece  # noqa: Y015
 
 @_typing.final
 class BackupFile(_message.Message):

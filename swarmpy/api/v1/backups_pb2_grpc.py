@@ -68,7 +68,7 @@ class BackupsStub:
         self.ReadBackup = channel.unary_stream(
                 '/swarmpy.api.v1.Backups/ReadBackup',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.SerializeToString,
-                response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.FromString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.BackupPiece.FromString,
                 _registered_method=True)
         self.RunBackups = channel.unary_unary(
                 '/swarmpy.api.v1.Backups/RunBackups',
@@ -194,7 +194,7 @@ def add_BackupsServicer_to_server(servicer, server):
             'ReadBackup': grpc.unary_stream_rpc_method_handler(
                     servicer.ReadBackup,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.FromString,
-                    response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.SerializeToString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_backups__pb2.BackupPiece.SerializeToString,
             ),
             'RunBackups': grpc.unary_unary_rpc_method_handler(
                     servicer.RunBackups,
@@ -401,7 +401,7 @@ class Backups:
             target,
             '/swarmpy.api.v1.Backups/ReadBackup',
             swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupRequest.SerializeToString,
-            swarmpy_dot_api_dot_v1_dot_backups__pb2.ReadBackupResponse.FromString,
+            swarmpy_dot_api_dot_v1_dot_backups__pb2.BackupPiece.FromString,
             options,
             channel_credentials,
             insecure,

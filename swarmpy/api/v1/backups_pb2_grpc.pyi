@@ -42,7 +42,7 @@ class BackupsStub:
     """Returns the stored statuses, and an empty one for each other volume or directory that a service has written to."""
     ListPoints: _grpc.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]
     """Reads the list of a volume's backups from its target."""
-    ReadBackup: _grpc.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]
+    ReadBackup: _grpc.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.BackupPiece]
     """Lists or downloads files of one backup. One of the first responses names the backup."""
     RunBackups: _grpc.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
@@ -65,7 +65,7 @@ class BackupsAsyncStub(BackupsStub):
     """Returns the stored statuses, and an empty one for each other volume or directory that a service has written to."""
     ListPoints: _aio.UnaryUnaryMultiCallable[_backups_pb2.ListPointsRequest, _backups_pb2.ListPointsResponse]  # type: ignore[assignment]
     """Reads the list of a volume's backups from its target."""
-    ReadBackup: _aio.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.ReadBackupResponse]  # type: ignore[assignment]
+    ReadBackup: _aio.UnaryStreamMultiCallable[_backups_pb2.ReadBackupRequest, _backups_pb2.BackupPiece]  # type: ignore[assignment]
     """Lists or downloads files of one backup. One of the first responses names the backup."""
     RunBackups: _aio.UnaryUnaryMultiCallable[_backups_pb2.RunBackupsRequest, _backups_pb2.ListBackupsResponse]  # type: ignore[assignment]
     """Requests a run, and returns the statuses whose `served` must reach their `requested`."""
@@ -127,7 +127,7 @@ class BackupsServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _backups_pb2.ReadBackupRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_backups_pb2.ReadBackupResponse], _abc.AsyncIterator[_backups_pb2.ReadBackupResponse]]:
+    ) -> _typing.Union[_abc.Iterator[_backups_pb2.BackupPiece], _abc.AsyncIterator[_backups_pb2.BackupPiece]]:
         """Lists or downloads files of one backup. One of the first responses names the backup."""
 
     @_abc_1.abstractmethod

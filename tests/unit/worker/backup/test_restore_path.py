@@ -102,5 +102,5 @@ def test_a_path_below_a_saved_link_is_not_in_the_backup(tmp_path):
 
 def test_paths_start_at_the_volumes_root():
     assert [relative_path(text) for text in ("/", ".", "//a/./b/", "a..b")] == ["", "", "a/b", "a..b"]
-    with pytest.raises(SwarmError, match="has no `..`"):
+    with pytest.raises(SwarmError, match="starts at the volume"):
         relative_path("a/../../b")
