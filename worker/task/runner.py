@@ -374,6 +374,7 @@ class TaskRunner:
             self._operations.publish_running(tracked)
         if self._starts is not None and self._group is not None:
             self._group.create_task(self._starts.watch(tracked, self._operations.publish))
+            self._group.create_task(self._starts.databases.watch(tracked, self._operations.publish))
 
     def record_interruption(self, task_id: str, *, restarts: bool = False) -> None:
         """Record that a user is about to stop a service's container, so that its exit is not taken for a success.

@@ -18,6 +18,7 @@ from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
 from swarmpy.worker.machine.listening_ports import Listener, listeners_in_session, sent_datagrams, tcp_listeners
 from swarmpy.worker.machine.namespace import open_in
+from swarmpy.worker.task.shared_databases import SharedDatabaseMonitor
 from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask
 from swarmpy.worker.volume.first_start import FirstStartProgress, FirstStartRecords, StartObservations
@@ -47,6 +48,7 @@ class StartMonitor:
         written_volumes: Callable[[Assignment], set[str]],
         network_namespace: Callable[[str], Path | None],
         is_live: Callable[[str], bool],
+        databases: SharedDatabaseMonitor,
         clock: Clock,
     ) -> None:
         """
@@ -58,6 +60,7 @@ class StartMonitor:
         self._written_volumes = written_volumes
         self._network_namespace = network_namespace
         self._is_live = is_live
+        self.databases = databases
         self._clock = clock
 
     async def before_prepare(self, tracked: TrackedTask) -> None:

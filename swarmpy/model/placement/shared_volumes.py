@@ -34,6 +34,7 @@ from swarmpy.model.storage.mounts import (
     normalize_source,
 )
 from swarmpy.model.storage.volume_claim import source_label
+from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.update_defaults import occupies_node_ports
 
@@ -196,6 +197,24 @@ def shared_files_hint(spec: ServiceSpec) -> str:
             f"the replicas of {spec.name} write to the same files in {source_label(source)}, and if the program needs "
             f"them to itself, {separate_data_edit(mount)}"
         )
+    return ""
+
+
+def shared_database_problem(service: Service, path: str) -> str:
+    """Return why a change must fail if replicas write to a database at this container path; empty if it need not.
+
+    Replicas that shared those files before the change keep doing so, since an undo could not help.
+    """
+    spec, before = service.spec, service.previous_spec
+    known = {} if before is None else gathering_mounts(before, bind_sources(before.task))
+    is_undone = before is None and service.spec_version > 1
+    for source, mount in () if is_undone else gathering_mounts(spec, bind_sources(spec.task)).items():
+        if source not in known and path.startswith(f"{normalize_path(mount.target)}/"):
+            return (
+                f"the replicas share the database {path} in {source_label(source)}, and could corrupt it: "
+                f"{separate_data_edit(mount)}; if the program allows several writers, constrain the service to one "
+                f"node, and set {SPREAD_EDIT}"
+            )
     return ""
 
 

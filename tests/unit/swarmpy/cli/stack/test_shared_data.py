@@ -174,7 +174,7 @@ async def test_image_volumes_outside_a_stack_begin_when_the_upgrade_is_finalized
 @pytest.mark.parametrize("inherited", ["deploy: {update_config: {order: start-first}}", "CANARY"])
 async def test_a_database_is_never_updated_beside_itself(shop, inherited):
     await prepare(shop)
-    inherited = inherited.replace("CANARY", "ports: ['6379'], x-swarmpy: {release: {canary: 1}}")
+    inherited = inherited.replace("CANARY", "ports: ['6379'], x-swarmpy: {update: {canary: 1}}")
     write(shop, f"db: {{image: 'redis:7', {inherited}}}", f"web: {{image: web, {inherited.replace('6379', '80')}}}")
     assert "Note: shop_db is a database, so it is updated with stop-first" in await shop.run()
     db, web = (shop.service(name).spec for name in ("shop_db", "shop_web"))
