@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 
 import pytest
@@ -19,3 +20,9 @@ def test_default_profile_compiles(has_abi: bool) -> None:
     done = subprocess.run(command, input=profile_text(has_abi=has_abi), capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
     assert not any(f"{kind} rules not" in done.stderr for kind in ("signal", "ptrace", "mount"))
+
+
+def test_default_profile_denies_the_kernels_crypto_api() -> None:
+    command = ("apparmor_parser", "--skip-kernel-load", "--skip-cache", "--debug")
+    done = subprocess.run(command, input=profile_text(has_abi=True), capture_output=True, text=True, check=True)
+    assert re.search(r"(?i)deny net.*\balg\b", done.stdout + done.stderr), done.stdout

@@ -27,6 +27,9 @@ profile NAME flags=(attach_disconnected, mediate_deleted) {
   umount,
   deny mount,
 
+  # The kernel's crypto API (CVE-2026-31431). seccomp cannot see the address family behind socketcall.
+  deny network alg,
+
   # The node signals and traces containers, and distributions give runc and crun profiles of their own. A container
   # reaches only other containers, whose label crun stacks with its own under no-new-privileges.
   signal (receive),
