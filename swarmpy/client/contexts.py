@@ -238,6 +238,12 @@ class ContextStore:
         for extension in ("cluster", "nodes", "root", "session", "json"):
             self._path(_file_name(name, extension)).unlink(missing_ok=True)
 
+    def snapshot_directory(self) -> Path:
+        """Create and return the directory for the snapshots that the CLI saves by itself. Only the user can open it."""
+        directory = self._path("snapshots")
+        make_directory(directory, mode=0o700)
+        return directory
+
     def _path(self, file: str) -> Path:
         if self._directory is None:
             raise precondition("there is no directory to store contexts in: set HOME or XDG_CONFIG_HOME")

@@ -232,8 +232,9 @@ async def test_refused_upgrade_leaves_everything_as_it_was(
         assert "canceled" in await upgrade(cluster.manager)
 
         monkeypatch.chdir(tmp_path)
-        assert f"Removed before-{NEW}.snapshot" in await upgrade(cluster.manager, str(failing), status=1)
-        assert not (tmp_path / f"before-{NEW}.snapshot").exists()
+        printed = await upgrade(cluster.manager, str(failing), status=1)
+        saved = Path(re.search(rf"Removed (/\S+/swarmpy/snapshots/before-{NEW}\S*\.snapshot)", printed)[1])
+        assert (saved in saved.parent.iterdir(), saved.parent.stat().st_mode & 0o077) == (False, 0)
         huge = UpgradeArchive(NEW, platform.machine(), "0" * 64, needed_bytes=2**50)
         with pytest.raises(SwarmError, match=r"node1: the disk of .* needs 1PiB"):
             await cluster.client.upgrades.check_space({huge: new}, await cluster.list_nodes())

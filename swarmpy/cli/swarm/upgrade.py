@@ -18,6 +18,7 @@ from swarmpy.cli.session import Session
 from swarmpy.cli.swarm.snapshot import save_snapshot
 from swarmpy.cli.swarm.unlock import read_unlock_key
 from swarmpy.cli.swarm.upgrade_notice import confirm_resets
+from swarmpy.client.contexts import ContextStore
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.cluster.node import Capability
@@ -52,7 +53,7 @@ _FILE: Final = click.Path(path_type=Path)
 @click.option("--resume", is_flag=True, help="Continue after a pause, and retry the nodes that were skipped.")
 @click.option("--rollback", is_flag=True, help="Return every node to its previous release.")
 @click.option(
-    "--snapshot", type=_FILE, metavar="FILE", help="Where to save the snapshot (default: before-VERSION.snapshot)."
+    "--snapshot", type=_FILE, metavar="FILE", help="Where to save the snapshot (default: ~/.config/swarmpy/snapshots)."
 )
 @yes_option
 @click.pass_obj
@@ -168,7 +169,8 @@ def _start(
         nodes = session.run(lambda client: client.nodes.list())
         session.run(lambda client: client.upgrades.check_space(archives, nodes))
         if snapshot is None:
-            snapshot = own_snapshot = unused_snapshot_path(Path(), next(iter(archives)).version)
+            directory = ContextStore(session.environ).snapshot_directory()
+            snapshot = own_snapshot = unused_snapshot_path(directory, next(iter(archives)).version)
         save_snapshot(session, snapshot)
 
     async def work(client: Client) -> Upgrade:
