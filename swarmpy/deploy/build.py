@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import codecs
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
@@ -11,10 +10,8 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.compose.builds import StackImage, in_build_order
 from swarmpy.deploy.packing.builders import Builder, BuildRequest, StoredImage, pack_images
-from swarmpy.deploy.packing.copied_secrets import find_copies
-from swarmpy.deploy.packing.images import PackedImage
+from swarmpy.deploy.packing.copied_secrets import SecretGuard, secret_files
 from swarmpy.deploy.packing.platforms import check_runnable, needed_platforms, placement_platforms
-from swarmpy.deploy.packing.project_files import printable
 from swarmpy.deploy.packing.shipment import start_shipment
 from swarmpy.deploy.rollout.status import format_seconds
 from swarmpy.deploy.uploads import (
@@ -32,6 +29,7 @@ from swarmpy.util.units import human_bytes
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.configs_secrets import StackConfigOrSecret
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.spec.service_spec import ServiceSpec
@@ -41,7 +39,7 @@ _NOTHING_CHANGED: Final = "No service was changed."
 
 
 class StackBuild:
-    """One run of `--build`. `specs` are the stack's services, by short name, and `secrets` its secrets' files."""
+    """One run of `--build`. `specs` are the stack's services, by short name, and `secrets` its secrets."""
 
     def __init__(
         self,
@@ -51,13 +49,13 @@ class StackBuild:
         stack: str,
         images: Sequence[StackImage],
         specs: Mapping[str, ServiceSpec],
-        secrets: Collection[Path] = (),
+        secrets: Collection[StackConfigOrSecret] = (),
     ) -> None:
         self._listener, self._environ, self._client = listener, environ, client
         self._built_in: dict[str, str] = {}
         self._stack, self._specs = stack, specs
         contexts = [Path(image.build.context).resolve() for image in images]
-        self._secrets = [file for file in secrets if any(map(file.resolve().is_relative_to, contexts))]
+        self._secrets = secret_files(secrets, contexts)
         self._images = in_build_order(images)
         self._by_service = {short: image for image in images for short in image.services}
 
@@ -172,10 +170,8 @@ class StackBuild:
         shipment = await start_shipment(self._client, self._stack, show, is_dry_run=not upload)
         with temporary_directory(self._listener.console) as directory:
             self._show(name, "compressing the new layers")
-            image = await shipment.pack(
-                name, partial(pack_images, builder, built, shipment.known, directory), reuse=True
-            )
-            await self._warn_of_copied_secrets(name, image)
+            read = partial(pack_images, builder, built, shipment.known, directory)
+            image = await shipment.pack(name, read, reuse=True, check=SecretGuard(self._secrets).check)
             documents = shipment.documents(image)
             same = {stored.id for stored in shipment.available if stored.fingerprint == documents.fingerprint}
             if reference := next((image_id for image_id in current if image_id in same), None):
@@ -192,16 +188,6 @@ class StackBuild:
             self._listener.event(uploaded_line(name, result))
         self._show(name, f"{human_bytes(result.sent_bytes)} uploaded", is_done=True)
         return result.status.image.id
-
-    async def _warn_of_copied_secrets(self, name: str, image: PackedImage) -> None:
-        copies = await asyncio.to_thread(find_copies, self._secrets, [layer.path for layer in image.layers.values()])
-        for file, path in copies.items():
-            self._listener.warn(
-                printable(
-                    f"Warning: image {name} contains the secret {file} as {path}, where everyone who gets the image "
-                    "can read it: list the file in .dockerignore"
-                )
-            )
 
     def _show(self, name: str, text: str, *, is_done: bool = False) -> None:
         built = f"built in {self._built_in[name]}" if name in self._built_in else ""

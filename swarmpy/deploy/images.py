@@ -103,7 +103,7 @@ class StackImages:
         # Read the Git state before the build, so that files changed during the build do not mark the image as dirty.
         sources = [await self._source(image) for image in images]
         specs = {service.short: service.spec for service in (*self.whole, *desired.services)}
-        secrets = [item.file for item in desired.data if item.kind is SECRET and item.file is not None]
+        secrets = [item for item in desired.data if item.kind is SECRET and not item.archive]
         build = StackBuild(self.listener, self.environ, client, self.stack, images, specs, secrets)
         deployed = await self._deployed(client, desired)
         built = await build.run(services, deployed, self.builder, upload=self.upload, quiet=self.quiet)

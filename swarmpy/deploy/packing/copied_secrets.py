@@ -1,28 +1,67 @@
-"""Detection of a stack's secret files in a built image. `COPY . .` can copy them there without the user noticing."""
+"""Refusal of a built image that contains a stack's secret. `COPY . .` can copy one there without the user noticing."""
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import posixpath
 import tarfile
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
+from typing import Final
 
+from swarmpy.compose.configs_secrets import StackConfigOrSecret
 from swarmpy.deploy.packing.layers import decompressed, read_members
+from swarmpy.deploy.packing.project_files import printable
+from swarmpy.errors import precondition
+
+_DISTINCTIVE_BYTES: Final = 12
+"""A shorter secret, such as `postgres`, may equal unrelated text, so only a file of the same name is its copy."""
 
 
-def find_copies(files: Collection[Path], layers: Iterable[Path]) -> dict[Path, str]:
-    """Return the path in the image of each of `files` that a layer contains with the same name and content."""
-    contents = {file: data for file in files if file.is_file() and (data := file.read_bytes())}
-    wanted = {(file.name, len(data)) for file, data in contents.items()}
-    found: dict[Path, str] = {}
-    for layer in layers if wanted else ():
-        # Docker accepts some layers that tarfile cannot read to the end, such as a layer of zero bytes.
-        with layer.open("rb") as packed, decompressed(packed) as plain, contextlib.suppress(tarfile.TarError):
-            for member, copy in read_members(plain):
-                name = posixpath.basename(member.name)
-                if copy is not None and (name, member.size) in wanted:
-                    data = copy.read()
-                    same = (file for file, own in contents.items() if (file.name, own) == (name, data))
-                    found |= dict.fromkeys(same, posixpath.normpath(f"/{member.name.lstrip('/')}"))
-    return found
+def secret_files(secrets: Iterable[StackConfigOrSecret], contexts: Collection[Path]) -> dict[Path, bytes]:
+    """Return the content of each file in a build context that is a secret's source, or a `.env` with a secret."""
+    files, values = list[Path](), list[bytes]()
+    for secret in secrets:
+        if secret.file is not None and any(map(secret.file.resolve().is_relative_to, contexts)):
+            files.append(secret.file)
+        elif len(value := secret.text.strip().encode(errors="replace")) >= _DISTINCTIVE_BYTES:
+            values.append(value)
+    env_files = (file for context in contexts if values for file in context.glob(".env*") if file.is_file())
+    files += (file for file in env_files if any(value in file.read_bytes() for value in values))
+    return {file: data for file in files if file.is_file() and (data := file.read_bytes())}
+
+
+def find_copy(files: Mapping[Path, bytes], layer: Path) -> tuple[Path, str] | None:
+    """Return one of `files` that a layer contains, with its path in the image."""
+    sizes = set(map(len, files.values()))
+    # Docker accepts some layers that tarfile cannot read to the end, such as a layer of zero bytes.
+    with layer.open("rb") as packed, decompressed(packed) as plain, contextlib.suppress(tarfile.TarError):
+        for member, copy in read_members(plain):
+            data = copy.read() if copy is not None and member.size in sizes else None
+            for file in (file for file, own in files.items() if own == data):
+                if member.size >= _DISTINCTIVE_BYTES or file.name == posixpath.basename(member.name):
+                    return file, posixpath.normpath(f"/{member.name.lstrip('/')}")
+    return None
+
+
+class SecretGuard:
+    """Checks each layer of a build once, before it is sent."""
+
+    def __init__(self, files: Mapping[Path, bytes]) -> None:
+        self._files = files
+        self._clean: set[Path] = set()
+
+    async def check(self, layer: Path) -> None:
+        """Raise FAILED_PRECONDITION if a layer contains a secret."""
+        if not self._files or layer in self._clean:
+            return
+        if found := await asyncio.to_thread(find_copy, self._files, layer):
+            raise precondition(
+                printable(
+                    f"it contains the secret {found[0]} as {found[1]}, where everyone who gets the image could read "
+                    f"it: add the line `**/{found[0].name}` to .dockerignore; if the build needs the file, mount it "
+                    "with `build.secrets`"
+                )
+            )
+        self._clean.add(layer)

@@ -15,7 +15,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.errors import SwarmError
@@ -25,6 +26,8 @@ if TYPE_CHECKING:
     from swarmpy.client.swarm_images import ImageUpload
     from swarmpy.deploy.packing.layers import PackedLayer
     from swarmpy.model.spec.swarm_image import ImageBlob
+
+LayerCheck = Callable[[Path], Awaitable[None]]
 
 MIN_PART_BYTES: Final = 8 << 20
 """The minimum compressed size of the new layers that are uploaded early, as one part of an image.
@@ -49,8 +52,11 @@ def split_parts(layers: Sequence[ImageBlob], known: Mapping[str, ImageBlob]) -> 
 
 
 class _PartSender:
-    def __init__(self, upload: ImageUpload, name: str, known: Mapping[str, ImageBlob], *, reuse: bool) -> None:
-        self._upload, self._name, self._known = upload, name, known
+    def __init__(
+        self, upload: ImageUpload, name: str, known: Mapping[str, ImageBlob], *, reuse: bool, check: LayerCheck | None
+    ) -> None:
+        self._upload, self._name, self._known, self._check = upload, name, known, check
+        self._paths: dict[str, Path] = {}
         self._same_content = {blob.content_digest: blob for blob in known.values()} if reuse else {}
         self._blobs = dict(known)
         self._queued_count = 0
@@ -60,6 +66,7 @@ class _PartSender:
 
     def add(self, layer: PackedLayer, diff_ids: Sequence[str]) -> None:
         self._upload.add_file(layer.blob.digest, layer.path)
+        self._paths[layer.blob.digest] = layer.path
         self._blobs[layer.blob.diff_id] = self._same_content.get(layer.blob.content_digest, layer.blob)
         ready = [self._blobs[diff_id] for diff_id in itertools.takewhile(self._blobs.__contains__, diff_ids)]
         for part in split_parts(ready, self._known)[self._queued_count :]:
@@ -73,6 +80,9 @@ class _PartSender:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._commit())
                 while (part := await self.unsent.get()) is not None:
+                    for blob in part:
+                        if self._check is not None and blob.digest in self._paths:
+                            await self._check(self._paths[blob.digest])
                     self._uncommitted.put_nowait(await self._upload.write_part(self._name, part))
                 self._uncommitted.put_nowait(None)
 
@@ -83,7 +93,12 @@ class _PartSender:
 
 @contextlib.asynccontextmanager
 async def send_parts(
-    upload: ImageUpload, name: str, known: Mapping[str, ImageBlob], *, reuse: bool = False
+    upload: ImageUpload,
+    name: str,
+    known: Mapping[str, ImageBlob],
+    *,
+    reuse: bool = False,
+    check: LayerCheck | None = None,
 ) -> AsyncIterator[Callable[[PackedLayer, Sequence[str]], None]]:
     """Upload an image's layers in parts while its later layers are still being packed.
 
@@ -93,8 +108,9 @@ async def send_parts(
     Args:
         known: the layers that the swarm has, by diff ID.
         reuse: the caller will apply `reuse_layers`, so a layer with the content of a known one is not sent.
+        check: called before a layer is sent. If it raises, nothing more is sent; the caller must check again.
     """
-    sender, loop = _PartSender(upload, name, known, reuse=reuse), asyncio.get_running_loop()
+    sender, loop = _PartSender(upload, name, known, reuse=reuse, check=check), asyncio.get_running_loop()
 
     def on_packed(layer: PackedLayer, diff_ids: Sequence[str]) -> None:
         loop.call_soon_threadsafe(sender.add, layer, diff_ids)

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from swarmpy.deploy.packing.images import ImageDocuments, PackedImage, assemble, reuse_layers
 from swarmpy.deploy.packing.layers import Packing
-from swarmpy.deploy.packing.parts import send_parts
+from swarmpy.deploy.packing.parts import LayerCheck, send_parts
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImageStatus
 
 if TYPE_CHECKING:
@@ -33,20 +33,30 @@ class Shipment:
         self.known = {layer.diff_id: layer for image in reversed(self.available) for layer in image.layers}
 
     async def pack(
-        self, name: str, read: ImageReader, *, reuse: bool = False, is_from_build: bool = True
+        self,
+        name: str,
+        read: ImageReader,
+        *,
+        reuse: bool = False,
+        is_from_build: bool = True,
+        check: LayerCheck | None = None,
     ) -> PackedImage:
         """Pack the image's new layers, and meanwhile send the large ones.
 
         Args:
             reuse: replace a new layer with a known one that differs from it only in timestamps.
             is_from_build: the stack file builds this image, so later builds will be compared with its layers.
+            check: raises an error for a layer that must not leave this machine.
         """
         packing = Packing(needs_content_digests=is_from_build)
         if self._is_dry_run:
             image = await read(packing)
         else:
-            async with send_parts(self._upload, name, self.known, reuse=reuse) as on_packed:
+            async with send_parts(self._upload, name, self.known, reuse=reuse, check=check) as on_packed:
                 image = await read(replace(packing, on_packed=on_packed))
+        for layer in image.layers.values():
+            if check is not None:
+                await check(layer.path)
         return reuse_layers(image, self.known) if reuse else image
 
     def documents(self, image: PackedImage) -> ImageDocuments:

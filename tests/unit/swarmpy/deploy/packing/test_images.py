@@ -12,8 +12,9 @@ import tracemalloc
 
 import pytest
 
+from swarmpy.compose.configs_secrets import SECRET, StackConfigOrSecret
 from swarmpy.deploy.packing.archives import read_archive
-from swarmpy.deploy.packing.copied_secrets import find_copies
+from swarmpy.deploy.packing.copied_secrets import find_copy, secret_files
 from swarmpy.deploy.packing.images import PackedImage, assemble, parse_config, reuse_layers
 from swarmpy.deploy.packing.layers import Packing, pack_layer, pack_layer_file, read_members
 from swarmpy.deploy.packing.platforms import check_runnable, needed_platforms, placement_platforms
@@ -174,13 +175,30 @@ def test_the_memory_for_reading_a_layer_does_not_grow_with_its_files():
     assert peak_bytes(2000) < 1.5 * peak_bytes(400)
 
 
-def test_a_secret_is_found_in_a_layer_by_its_name_and_content(tmp_path):
-    files = {name: tmp_path / name for name in ("pw.txt", "token", "other")}
-    for file in files.values():
-        file.write_text("hunter2")
-    entries = [Entry("app/pw.txt", b"hunter2"), Entry("app/token", b"example"), Entry("app/word", b"hunter2")]
-    packed = pack_layer(io.BytesIO(tar_bytes(entries)), tmp_path)
-    assert find_copies(files.values(), [packed.path]) == {files["pw.txt"]: "/app/pw.txt"}
+@pytest.mark.parametrize(
+    ("secret", "entry", "is_found"),
+    [
+        (b"hunter2", Entry("app/pw.txt", b"hunter2"), True),
+        (b"hunter2", Entry("app/pw.txt", b"example"), False),
+        (b"hunter2", Entry("app/word", b"hunter2"), False),
+        (b"correct horse", Entry("etc/renamed", b"correct horse"), True),
+    ],
+)
+def test_a_secret_is_found_in_a_layer_by_its_content_and_a_short_one_also_by_its_name(
+    tmp_path, secret, entry, is_found
+):
+    packed = pack_layer(io.BytesIO(tar_bytes([entry])), tmp_path)
+    file = tmp_path / "pw.txt"
+    assert find_copy({file: secret}, packed.path) == ((file, f"/{entry.name}") if is_found else None)
+
+
+def test_an_env_file_with_a_secrets_value_counts_as_its_file(tmp_path):
+    files = {".env": "PW=correct horse", ".env.example": "PW=", "pw.txt": "x"}
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    sources = ({"text": "correct horse"}, {"file": tmp_path / "pw.txt"}, {"file": tmp_path.parent / "outside"})
+    secrets = [StackConfigOrSecret(SECRET, "pw", "", None, **source) for source in sources]
+    assert [file.name for file in secret_files(secrets, [tmp_path])] == ["pw.txt", ".env"]
 
 
 def test_several_platforms_become_an_index(tmp_path):

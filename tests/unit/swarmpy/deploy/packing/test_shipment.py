@@ -7,6 +7,7 @@ import json
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.deploy.packing.copied_secrets import SecretGuard
 from swarmpy.deploy.packing.images import PackedImage, parse_config
 from swarmpy.deploy.packing.layers import PackedLayer, pack_layer
 from swarmpy.deploy.packing.parts import MIN_PART_BYTES, send_parts, split_parts
@@ -75,6 +76,23 @@ async def test_a_failed_part_leaves_the_rest_to_the_whole_upload():
             on_packed(PackedLayer(blob(name), None), "ab")
             await settle()
     assert upload.calls == []
+
+
+async def test_a_layer_with_a_secret_is_refused_before_it_is_sent(tmp_path):
+    secret, upload = Entry("www/pw.txt", b"hunter2"), FakeUpload()
+    packed = pack_layer(io.BytesIO(tar_bytes([secret])), tmp_path)
+    layer = PackedLayer(replace(packed.blob, size_bytes=MIN_PART_BYTES), packed.path)
+    upload.may_commit.set()
+
+    async def read(packing):
+        packing.on_packed(layer, [layer.blob.diff_id])
+        return PackedImage((), {layer.blob.diff_id: layer})
+
+    with pytest.raises(SwarmError, match=r"as /www/pw.txt, .* add the line `\*\*/pw.txt` to .dockerignore"):
+        await Shipment(upload, []).pack("web", read, check=SecretGuard({tmp_path / "pw.txt": b"hunter2"}).check)
+    assert upload.calls == []
+    await Shipment(upload, []).pack("web", read, check=SecretGuard({tmp_path / "pw.txt": b"another"}).check)
+    assert len(upload.calls) == 2
 
 
 async def test_a_failure_to_pack_ends_the_parts():
