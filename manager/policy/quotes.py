@@ -1,4 +1,4 @@
-"""Masks a service's environment values and secrets in its tasks' output, before a quote of that output is stored.
+"""Masks a service's environment values, secrets and passwords in its tasks' output, before a quote of it is stored.
 
 Viewers, events and webhooks get such quotes, but may not read the values. The leader masks them rather than the worker,
 so that reports from outdated workers are covered.
@@ -6,17 +6,19 @@ so that reports from outdated workers are covered.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import shlex
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.store.tables import PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.spec.payloads import archives, split_payload_id
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.workload.masking import HIDDEN, ValueMasker, is_plain_path
+from swarmpy.model.workload.masking import HIDDEN, ValueMasker, find_passwords, is_plain_path
 from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.security import sealing
@@ -112,7 +114,25 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
         entries = [] if others else _small_archive(data, capacity_bytes)
         capacity_bytes -= content_bytes(entries)
         values += (entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data)
+    values += (password for text in _texts_with_passwords(view, container) for password in find_passwords(text))
     return ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
+
+
+def _texts_with_passwords(view: StoreView, container: ContainerSpec) -> Iterator[str]:
+    """Yield a container's command lines, and the text of its configs up to `_MAX_ARCHIVED_BYTES` in all."""
+    checks = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
+    for words in ((*container.command, *container.args), *checks):
+        lines = (shlex.join(words), *(word for word in words if " " in word))  # such a word may be a shell's script
+        yield from (f"$ {line}" for line in lines)  # the first word is a program, not the name of a setting
+    capacity_bytes = _MAX_ARCHIVED_BYTES
+    for reference in container.configs:
+        config, former = (
+            view.get(CONFIGS, split_payload_id(reference.payload)[0]),
+            view.get(PAYLOADS, reference.payload),
+        )
+        data = former.data if former is not None else config.spec.data if config is not None else b""
+        yield data[:capacity_bytes].decode(errors="replace")
+        capacity_bytes = max(0, capacity_bytes - len(data))
 
 
 def _small_archive(data: bytes, max_bytes: int) -> list[TreeEntry]:

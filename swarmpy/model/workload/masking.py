@@ -6,6 +6,7 @@ A program rarely prints a value exactly as it got it, so parts and common encodi
     postgres://app:s3cret@db/app        bad password "s3cret"       bad password "<hidden>"
     user=app (newline) key=0123abcd     key 0123abcd is invalid     key <hidden> is invalid
     correct horse                       token=correct ho            token=<hidden>    (the quote was cut short)
+    none                                no route to db://a:pw@h     no route to db://a:<hidden>@h
     1                                   1 of 10 failed              <hidden> of 10 failed
     shop (in the variable POSTGRES_DB)  shop, not shopp or shop_1   <hidden>, not shopp or shop_1
 
@@ -32,6 +33,17 @@ _LONG_PREFIX: Final = 12
 _URL_PASSWORD: Final = re.compile(r"://[^\s:/@]{0,256}:([^\s/]{1,256})@")
 _ASSIGNED_VALUE: Final = re.compile(r"""(?:=|: |":) ?["']?([^\s"',;&]+)""")
 _CREDENTIAL_NAME: Final = re.compile("PASS|PW|SECRET|KEY|TOKEN|AUTH|CRED|PIN|SALT", re.IGNORECASE)
+_WORD: Final = r"""(?:"([^"\n]{1,256})"|'([^'\n]{1,256})'|([^\s"'-][^\s"']{0,255}))"""
+_NAMED_VALUE: Final = re.compile(
+    rf"""(?<![\w.-])(?:(-[\w.-]{{1,64}})[ =]|([\w.-]{{1,64}})["']? *[=:] *"""
+    rf"""|(?<![^\n])[ \t]{{0,64}}([\w.-]{{1,64}}) +)(?={_WORD})"""
+)
+"""A value after a flag, after a name and `=` or `:`, or after the first word of a line."""
+_CLIENT_PASSWORD: Final = re.compile(
+    rf"(?:(?:mysql|mariadb).{{0,256}}? -p|(?:redis|valkey)-cli.{{0,256}}? -a | (?:-u|--user) [^\s:]{{1,64}}:){_WORD}"
+)
+"""The short flags with which common clients take a password."""
+_SWITCH_VALUES: Final = frozenset({"true", "false", "yes", "no", "on", "off", "none", "null", "0", "1", "{", "["})
 _PATH_WORD: Final = re.compile(r"[A-Z]?[a-z]{0,15}[0-9]{0,2}")
 _PLACEHOLDER: Final = re.compile(r"\{\{[^{}]{0,256}\}\}")
 _TRUNCATION_MARK: Final = " ..."
@@ -65,7 +77,8 @@ class ValueMasker:
                     pieces += [text[copied:start], HIDDEN]
                 copied = max(copied, start + length)
             start += max(1, length - _LONG_PREFIX)  # another value may overlap this one
-        return "".join(pieces) + text[copied:]
+        masked = "".join(pieces) + text[copied:]
+        return _URL_PASSWORD.sub(lambda match: f"{masked[match.start() : match.start(1)]}{HIDDEN}@", masked)
 
     def _match_length(self, text: str, start: int) -> int:
         """Return how many characters from `start` on must be masked."""
@@ -86,6 +99,17 @@ class ValueMasker:
             ):
                 return length
         return 0
+
+
+def find_passwords(text: str) -> Iterator[str]:
+    """Yield the passwords in a command line or a configuration file, whose other words explain many failures."""
+    yield from _URL_PASSWORD.findall(text)
+    yield from ("".join(groups) for groups in _CLIENT_PASSWORD.findall(text))
+    for groups in _NAMED_VALUE.findall(text):
+        value = "".join(groups[3:5]) or groups[5].rstrip(",;")
+        is_setting = value.lower() in _SWITCH_VALUES or is_plain_path(f"={value}")
+        if _CREDENTIAL_NAME.search("".join(groups[:3])) and not is_setting:
+            yield value
 
 
 def _is_name(entry: str) -> bool:

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from swarmpy.model.workload.masking import ValueMasker, is_plain_path
+from swarmpy.model.workload.masking import ValueMasker, find_passwords, is_plain_path
 from swarmpy.model.workload.task import sanitize_text
 
 
@@ -70,3 +70,26 @@ def test_no_value_remains(middle, before, after):
 )
 def test_only_a_path_of_words_in_a_harmless_variable_is_plain(entry, is_plain):
     assert is_plain_path(entry) is is_plain
+
+
+@pytest.mark.parametrize(
+    ("text", "passwords"),
+    [
+        ("serve --db-password hunter22 --port 80", ["hunter22"]),
+        ("serve --api-key=abc123 --token 'two words' --auth --verbose", ["abc123", "two words"]),
+        ("env DB_PASSWORD=hunter22 serve postgres://app:s3cret@db/app", ["s3cret", "hunter22"]),
+        ("redis-server --requirepass hunter22 --tls-key-file /run/tls/server.key", ["hunter22"]),
+        ("mysqladmin ping -h db -phunter22", ["hunter22"]),
+        ("redis-cli -a hunter22 ping", ["hunter22"]),
+        ("curl -u admin:hunter22 localhost", ["hunter22"]),
+        ("port 6379\n  requirepass hunter22\nauth: true\n", ["hunter22"]),
+        ('{"user": "app", "password": "hunter 22", "keepalive": 5}', ["hunter 22"]),
+        ("bundle exec passenger start -p 3000", []),
+    ],
+)
+def test_passwords_are_found_in_commands_and_configuration_files(text, passwords):
+    assert list(find_passwords(text)) == passwords
+
+
+def test_the_password_in_an_unknown_url_is_masked():
+    assert ValueMasker([]).mask("no route to amqp://app:app@mq/app") == "no route to amqp://app:<hidden>@mq/app"
