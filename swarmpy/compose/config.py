@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -13,7 +13,7 @@ from swarmpy.compose.files.tree import YamlNode, map_text
 from swarmpy.compose.order import StackService
 from swarmpy.compose.service.secret_variables import written_references
 from swarmpy.compose.unquoted_scalars import quote_numbers
-from swarmpy.model.spec.secret_variables import REFERENCE_PREFIX, reference_texts, secret_variables
+from swarmpy.model.spec.secret_variables import REFERENCE_PREFIX, secret_variables
 from swarmpy.model.spec.service_spec import ContainerSpec
 
 TypedKeys = Mapping[str, "TypedKeys"]
@@ -21,12 +21,6 @@ TypedKeys = Mapping[str, "TypedKeys"]
 PROJECT_NAME_PLACEHOLDER: Final = "unknown-project-7q"
 """Stands for an unset `COMPOSE_PROJECT_NAME` while the files are checked, since `stack config` has no stack's name."""
 _WILDCARD: Final = "*"
-_EMPTY_VARIABLE: Final = "${_:+}"
-"""An expression that always expands to nothing.
-
-`stack config` puts it before a `secret://NAME` value from an env file or a variable, so that the value is not read as a
-secret reference when the output is deployed.
-"""
 _ROLLOUT: Final[TypedKeys] = {"parallelism": {}, "max_failure_ratio": {}}
 _TYPED: Final[TypedKeys] = {
     "services": {
@@ -58,10 +52,9 @@ def resolved_config(document: YamlNode, services: Iterable[StackService]) -> Yam
         services: the services converted from the document.
     """
     known = {service.short: service.spec.task.container for service in services}
-    declared = document.mapping["secrets"].mapping if "secrets" in document.mapping else {}
     document = map_text(quote_numbers(document), lambda text, _: escape_dollars(text))
     if (kept := document.mapping.get("services")) is not None:
-        keys = {name: _with_environment(node, known[name], declared) for name, node in kept.mapping.items()}
+        keys = {name: _with_environment(node, known[name]) for name, node in kept.mapping.items()}
         document = replace(document, value={**document.mapping, "services": replace(kept, value=keys)})
     return map_text(
         _without_placeholder_keys(_with_types(document, _TYPED)), lambda text, _: with_project_variable(text)
@@ -85,14 +78,13 @@ def _without_placeholder_keys(node: YamlNode) -> YamlNode:
     return replace(node, value=[YamlNode(pair, node.location) for pair in pairs])
 
 
-def _with_environment(service: YamlNode, container: ContainerSpec, secrets: Collection[str]) -> YamlNode:
+def _with_environment(service: YamlNode, container: ContainerSpec) -> YamlNode:
     if not {"environment", "env_file"} & service.mapping.keys():
         return service
     location = service.location
     pairs = (entry.partition("=") for entry in container.env)
     env = {name: escape_dollars(value) if equals else None for name, equals, value in pairs}
-    texts, written = reference_texts(container.env), written_references(service.mapping)
-    env |= {name: f"{_EMPTY_VARIABLE}{env[name]}" for name, short in texts.items() if short in secrets}
+    written = written_references(service.mapping)
     env |= {name: f"{REFERENCE_PREFIX}{written[name]}" for name in secret_variables(container) if name in written}
     found = YamlNode({name: YamlNode(value, location) for name, value in env.items()}, location)
     keys = {

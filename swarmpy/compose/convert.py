@@ -321,6 +321,7 @@ def _convert_service(
         after_healthy=tuple(short for short, condition in before.items() if condition != values.STARTED),
         after_completed=tuple(short for short, condition in before.items() if condition == values.COMPLETED),
         docker_env=context.docker_env[path],
+        blank_in_shell=context.blank_in_shell[path],
         node=node,
         source_keys=source_keys,
         pull_policy=diagnostics.read(keys, "pull_policy", path, values.pull_policy, idle=True) or PullPolicy.DEFAULT,

@@ -30,6 +30,7 @@ class StackService:
         after_completed: the services in `after_healthy` that must complete successfully.
         is_awaited: whether another service waits for this one to complete.
         docker_env: for environment variables that the Docker CLI parses differently, the values that it would produce.
+        blank_in_shell: for environment variables that the files leave blank, their values in the deployer's shell.
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
         source: the Git commit to record with a new version of the service.
@@ -46,6 +47,7 @@ class StackService:
     source: SourceRevision | None = None
     pull_policy: PullPolicy = PullPolicy.DEFAULT
     is_awaited: bool = False
+    blank_in_shell: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
 
 
 def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:

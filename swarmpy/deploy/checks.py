@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from swarmpy.compose.blank_variables import refuse_filled_variables
 from swarmpy.compose.compose_defaults import reject_essential_keys
 from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
@@ -19,6 +20,7 @@ from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.directories import locate_directories
 from swarmpy.deploy.discovery import check_discovery
+from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
@@ -66,6 +68,8 @@ async def check_stack(
     reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
     review = await review_request(listener, client, request, existing, resolver)
     review.errors += _check_misplaced_keys(request, existing)
+    review.errors += refuse_filled_variables(request.desired.services, existing)
+    review.errors += await refuse_new_protections(client, cluster, request.desired)
     # The managers refuse such a switch too, but cannot name the declaration that has caused it.
     await check_volumes(client, name, request.desired, existing)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept

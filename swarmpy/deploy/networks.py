@@ -4,20 +4,25 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
+from itertools import count
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from swarmpy.compose.convert import ConvertedStack
 from swarmpy.compose.order import StackService
-from swarmpy.errors import Code, SwarmError, not_found
-from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.compose.refusals import locate
+from swarmpy.errors import Code, Problem, SwarmError, not_found
+from swarmpy.model.networking.mesh import MeshPhase
+from swarmpy.model.networking.network import ENCRYPTED, Network, NetworkSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import NetworkDriver
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.diagnostics import StackDiagnostic
     from swarmpy.deploy.listener import MessageListener
+    from swarmpy.model.cluster.cluster import Cluster
 
 
 async def create_networks(listener: MessageListener, client: Client, desired: ConvertedStack) -> list[StackService]:
@@ -52,12 +57,42 @@ async def _update_network(listener: MessageListener, client: Client, spec: Netwo
         await client.networks.set_ipv6(existing.id, spec.ipv6)
     elif spec.ipv6 is None and existing.spec.ipv6:
         listener.echo(f"Network {name} keeps IPv6, which a rollback may need; `enable_ipv6: false` turns it off")
-    if msgspec.structs.replace(spec, ipv6=existing.spec.ipv6) != existing.spec:
+    # The checks have refused a network that becomes encrypted, unless the mesh encrypts it already.
+    options = {key: value for key, value in spec.options.items() if key != ENCRYPTED or existing.spec.is_encrypted}
+    if msgspec.structs.replace(spec, ipv6=existing.spec.ipv6, options=options) != existing.spec:
         is_local = existing.spec.driver is NetworkDriver.BRIDGE
         problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
         listener.warn(
             f"Warning: network {name} {problem} and is left unchanged: to recreate it, remove the stack first"
         )
+
+
+async def refuse_new_protections(client: Client, cluster: Cluster, desired: ConvertedStack) -> list[StackDiagnostic]:
+    """Return an error for each existing network that the files make internal or encrypted, which cannot be changed."""
+    declared = [
+        network for network in desired.networks if (spec := network.spec) and (spec.internal or spec.is_encrypted)
+    ]
+    existing = {network.name: network.spec for network in await client.networks.list()} if declared else {}
+    has_mesh = cluster.spec.mesh is not None and cluster.mesh_status.phase is MeshPhase.ACTIVE
+    errors: list[StackDiagnostic] = []
+    for network in declared:
+        if (spec := network.spec) is None or (present := existing.get(network.name)) is None:
+            continue
+        if spec.internal and not present.internal:
+            key, word = "internal", "internal"
+        elif spec.is_encrypted and not (present.is_encrypted or has_mesh):
+            key, word = "options", "encrypted"
+        else:
+            continue
+        names = (f"{network.name}_{word}{number if number > 1 else ''}" for number in count(1))
+        edit = (
+            f"`name: {next(name for name in names if name not in existing)}`{' and another subnet' * bool(spec.subnet)}"
+        )
+        message = (
+            f"network {network.name} exists, and cannot become {word}: give it {edit}, and its services move there"
+        )
+        errors += locate(network, [Problem(key, message)])
+    return errors
 
 
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:

@@ -25,7 +25,8 @@ _NAMED_SECTIONS: Final = ("services", "networks", "volumes", "secrets", "configs
 
 
 def find_misplaced_keys(document: YamlNode) -> Iterator[StackDiagnostic]:
-    """Yield a warning for each ignored key that was probably meant as one of ours.
+    """Yield a warning for each ignored key that was probably meant as one of ours, or an error if it is a near miss
+    of `x-swarmpy` with our settings below it.
 
     `document` must come straight from the parser, since later steps forget its anchors.
     """
@@ -53,7 +54,10 @@ def _find(node: YamlNode, path: tuple[str, ...]) -> Iterator[StackDiagnostic]:
             continue  # a template, which is checked wherever it is used
         elif _is_misspelling(name) or name.lower().startswith(EXTENSION):
             fix = _fix(name, service, is_valid_level=is_valid_level)
-            yield StackDiagnostic(child.location, ".".join((*path, name)), f"is ignored: {fix}", is_remark=True)
+            has_settings = isinstance(child.value, dict) and not child.value.keys().isdisjoint(EXTENSION_SETTINGS)
+            is_refused = has_settings and (bool(service) or _is_misspelling(name))
+            verb = "would be ignored, with its settings" if is_refused else "is ignored"
+            yield StackDiagnostic(child.location, ".".join((*path, name)), f"{verb}: {fix}", is_remark=not is_refused)
         elif service:  # another tool's key, below which `x-swarmpy` may have slipped
             yield from _find(child, (*path, name))
 

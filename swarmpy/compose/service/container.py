@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial, reduce
 from pathlib import Path
@@ -44,7 +44,8 @@ class StackConversionContext:
     """State shared by all services of a stack during conversion.
 
     `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by service path, the
-    environment values that the Docker CLI would parse differently. For `fallbacks`, see `convert`.
+    environment values that the Docker CLI would parse differently, and `blank_in_shell` those that it would fill in.
+    For `fallbacks`, see `convert`.
     """
 
     stack: str
@@ -59,6 +60,7 @@ class StackConversionContext:
     shell: Mapping[str, str] = field(default_factory=dict)
     fallbacks: Mapping[str, str] = field(default_factory=dict)
     docker_env: dict[str, dict[str, str]] = field(default_factory=dict)
+    blank_in_shell: dict[str, dict[str, str]] = field(default_factory=dict, repr=False)
 
 
 def replace_fields(struct: S, **changes: Any) -> S:
@@ -203,24 +205,10 @@ def _parse_environment(
         diagnostics.read(keys, "env_file", path, values.env_files(context.directory, known, read, context.budget)) or {}
     )
     from_files = tuple(f"{name}={value}" for name, value in files.items())
-    others = [entry for entry in from_files if entry.partition("=")[0] not in explicit]
-    filled = _fill_from_shell(own, "environment", keys, path, context.shell, diagnostics)
-    filled += _fill_from_shell(others, "env_file", keys, path, context.shell, diagnostics)
-    return merge_env(from_files, (*own, *filled))
-
-
-def _fill_from_shell(
-    entries: Iterable[str], key: str, keys: Keys, path: str, shell: Mapping[str, str], diagnostics: StackDiagnostics
-) -> list[str]:
-    """Return entries that fill empty variables from the caller's environment, as the Docker CLI does, and warn."""
-    names = [entry[:-1] for entry in entries if entry.endswith("=") and shell.get(entry[:-1])]
-    if names:
-        message = (
-            f"takes {join_words(names)} from your environment, as Docker does for an empty value: unset to "
-            "keep it empty"
-        )
-        diagnostics.warn(keys[key], f"{path}.{key}", message)
-    return [f"{name}={shell[name]}" for name in names]
+    env = merge_env(from_files, own)
+    blank = (name for name, equals, value in (entry.partition("=") for entry in env) if equals and not value)
+    context.blank_in_shell[path] = {name: context.shell[name] for name in blank if context.shell.get(name)}
+    return env
 
 
 def _parse_probe(

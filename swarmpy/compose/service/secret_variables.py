@@ -7,6 +7,7 @@ variable or an env file could put any of the stack's secrets into a variable tha
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -19,6 +20,10 @@ from swarmpy.model.spec.secret_variables import REFERENCE, REFERENCE_PREFIX, ref
 from swarmpy.model.spec.service_spec import ContainerSpec
 
 Keys = dict[str, YamlNode]
+
+_TEXT_MAY_BE_IN_USE: Final = (
+    "If this was deployed before, a database may have that text as its password: change it there"
+)
 
 
 def written_references(keys: Keys) -> dict[str, str]:
@@ -37,7 +42,7 @@ def with_secret_variables(
 ) -> ContainerSpec:
     """Replace environment variables whose value is `secret://NAME` with references to the declared secret NAME.
 
-    Warn if such a value stays plain text, for example because the secret is not declared.
+    A value that was meant as a reference is refused if it would stay text, since that is a guessable password.
     """
     nodes, written = _environment(keys), written_references(keys)
     secrets, replaced = list(container.secrets), set[str]()
@@ -52,19 +57,22 @@ def with_secret_variables(
                 continue
             source_keys[f"task.container.secrets[{len(secrets) - 1}]"] = key
             replaced.add(f"{variable}={text}")
+        elif variable in written and not (hint := did_you_mean(short, declared)):
+            message = f'stays the text {text}: no secret "{short}" is declared: add it to the top-level secrets'
+            diagnostics.warn(node, f"{path}.{key}", message)
         elif variable in written:
-            fix = did_you_mean(short, declared) or ": add it to the top-level secrets"
-            diagnostics.warn(node, f"{path}.{key}", f'stays the text {text}: no secret "{short}" is declared{fix}')
-        elif short in declared:
+            diagnostics.error(node, f"{path}.{key}", f'no secret "{short}" is declared{hint} {_TEXT_MAY_BE_IN_USE}')
+        elif short in declared or variable not in nodes:
             origin = "another variable" if variable in nodes else "an env file"
-            fix = f"to use the secret, write `{variable}: {text}` in environment"
-            diagnostics.warn(node, f"{path}.{key}", f"gives {variable} the text {text} from {origin}: {fix}")
-    for variable, node in nodes.items():
-        text = str(node.value)
+            fix = f"write `{variable}: {text}` in environment{'' if short in declared else ', and declare the secret'}"
+            message = f"{variable} would get the text {text} from {origin}, not the secret: {fix}."
+            diagnostics.error(node, f"{path}.{key}", f"{message} {_TEXT_MAY_BE_IN_USE}")
+    for variable, _, text in (entry.partition("=") for entry in container.env):
         if inner := [name for name in REFERENCE.findall(text) if name in declared and not REFERENCE.fullmatch(text)]:
+            key = f"environment.{variable}" if variable in nodes else "env_file"
             fix = "a reference must be the whole value, so put all of it into the secret"
-            message = f"keeps {REFERENCE_PREFIX}{inner[0]} as text: {fix}"
-            diagnostics.warn(node, f"{path}.environment.{variable}", message)
+            message = f"{variable} would keep {REFERENCE_PREFIX}{inner[0]} as text: {fix}. {_TEXT_MAY_BE_IN_USE}"
+            diagnostics.error(nodes.get(variable) or keys[key], f"{path}.{key}", message)
     return replace(
         container, env=tuple(entry for entry in container.env if entry not in replaced), secrets=tuple(secrets)
     )

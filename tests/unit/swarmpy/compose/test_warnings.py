@@ -226,14 +226,11 @@ def test_start_first_with_a_host_port_becomes_stop_first(key: str) -> None:
 
 
 @pytest.mark.parametrize("written", ["{A: '', B: '', C: }", "['A=', 'B=', C]"])
-def test_empty_variable_is_filled_as_in_docker(written: str) -> None:
+def test_a_blank_variable_stays_blank(written: str) -> None:
     document = parse(f"services:\n  a:\n    image: x\n    environment: {written}", "c.yaml")
     found = convert(document, "s", directory=Path("/here"), environ={"A": "1", "C": "2"})
-    assert found.services[0].spec.task.container.env == ("A=1", "B=", "C=2")
-    assert found.remarks == (
-        "c.yaml:4: services.a.environment takes A from your environment, as Docker does for an empty value: unset to"
-        " keep it empty",
-    )
+    assert found.services[0].spec.task.container.env == ("A=", "B=", "C=2")
+    assert not found.remarks
     from_dot_env = convert(document, "s", directory=Path("/here"), environ={"A": "1"}, shell={})
     assert from_dot_env.services[0].spec.task.container.env == ("A=", "B=", "C")
 

@@ -86,7 +86,7 @@ def test_templates_and_the_keys_of_other_tools_are_left_alone(text):
 
 
 async def test_a_misplaced_key_is_a_warning_while_nothing_is_removed(project):
-    project.write(INDENTED)
+    project.write(INDENTED.replace("routes", "route"))
     warning = "Warning: compose.yaml:6: services.web.deploy.x-swarmpy is ignored: put it directly below the service"
     assert warning in (await project.run("stack config")).err
     await project.deploy("--strict shop", status=1)
@@ -97,7 +97,7 @@ async def test_a_misplaced_key_is_a_warning_while_nothing_is_removed(project):
 async def test_a_misplaced_key_cannot_remove_a_route(project, command):
     project.write(ROUTED)
     await project.deploy()
-    project.write(INDENTED)
+    project.write(INDENTED.replace("routes", "route"))
     revision = project.api.store.revision
     error = (await project.run(f"stack {command} --resolve-image never shop", status=1)).err.partition("Error:")[2]
     assert "compose.yaml:6" in error and "would remove route a.example of shop_web" in error
@@ -118,7 +118,7 @@ async def test_a_misspelled_key_in_a_second_file_cannot_remove_a_restriction(pro
     project.write(ROUTED.replace(",allow=10.0.0.0/8", ""))
     project.write(ROUTED, "prod.yaml")
     await project.deploy("-c compose.yaml -c prod.yaml shop")
-    project.write(ROUTED.replace("x-swarmpy", "x-swarmy"), "prod.yaml")
+    project.write(ROUTED.replace("x-swarmpy: {routes", "x-swarmy: {route"), "prod.yaml")
     error = (await project.deploy("-c compose.yaml -c prod.yaml shop", status=1)).err
     assert "prod.yaml:6" in error and "would remove `allow` from route a.example" in error
 
@@ -126,7 +126,7 @@ async def test_a_misspelled_key_in_a_second_file_cannot_remove_a_restriction(pro
 async def test_a_misspelled_key_keeps_the_backups_or_is_refused(project):
     project.write(BACKED_UP)
     await project.deploy()
-    project.write(BACKED_UP.replace("x-swarmpy", "x-swarmy"))
+    project.write(BACKED_UP.replace("x-swarmpy: {backup", "x-swarmy: {bakup"))
     assert "keeps its backups" in (await project.deploy()).err
     project.write("services: {web: {image: web, x-swarmy: {}}}")
     assert "would remove the backup schedule of shop_db" in (await project.deploy("--prune shop", status=1)).err

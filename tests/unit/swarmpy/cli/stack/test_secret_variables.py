@@ -138,12 +138,7 @@ async def test_secret_of_a_build_is_also_sent_if_a_variable_refers_to_it(shop):
 @pytest.mark.parametrize(
     ("web", "text", "warning"),
     [
-        ("environment: {URL: 'secret://dbb'}", "secret://dbb", 'no secret "dbb" is declared; did you mean db?'),
-        ("environment: {URL: '${URL}'}", "secret://db", "from another variable: to use the secret, write"),
-        ("environment: ['URL=${URL}']", "secret://db", "from another variable"),
-        ("environment: [URL]", "secret://db", "from another variable"),
-        ("env_file: .env", "secret://db", "web.env_file gives URL the text secret://db from an env file"),
-        ("environment: {URL: 'pg://u:secret://db@h'}", "pg://u:secret://db@h", "a reference must be the whole value"),
+        ("environment: {URL: 'secret://other'}", "secret://other", 'no secret "other" is declared'),
         ("environment: {URL: 'secret://vault/db'}", "secret://vault/db", ""),
     ],
 )
@@ -156,11 +151,39 @@ async def test_only_a_written_reference_to_a_declared_secret_counts(shop, web, t
     assert printed.count("Warning") == bool(warning)
 
 
+@pytest.mark.parametrize(
+    ("web", "error"),
+    [
+        ("environment: {URL: 'secret://dbb'}", 'no secret "dbb" is declared; did you mean db?'),
+        ("environment: {URL: '${URL}'}", "from another variable, not the secret: write `URL: secret://db`"),
+        ("environment: ['URL=${URL}']", "from another variable"),
+        ("environment: [URL]", "from another variable"),
+        ("env_file: .env", "URL would get the text secret://db from an env file"),
+        ("env_file: other.env", "in environment, and declare the secret"),
+        ("env_file: url.env", "a reference must be the whole value"),
+        ("environment: {URL: 'pg://u:secret://db@h'}", "a reference must be the whole value"),
+    ],
+)
+async def test_a_reference_that_would_stay_text_is_refused(shop, web, error):
+    files = {".env": "URL=secret://db", "other.env": "URL=secret://other", "url.env": "URL=pg://u:secret://db@h"}
+    write_files(shop.root, files)
+    shop.declare(web, "db: {content: x}")
+    printed = await shop.run(DEPLOY, status=1)
+    assert error in printed and "a database may have that text as its password" in printed
+
+
+async def test_the_edit_for_a_reference_in_an_env_file_works(shop):
+    write_files(shop.root, {".env": "URL=secret://db"})
+    shop.declare("env_file: .env, environment: {URL: 'secret://db'}", "db: {content: x}")
+    await shop.run(DEPLOY)
+    assert (shop.variables(), shop.env) == ({"URL": b"x"}, ())
+
+
 async def test_output_of_stack_config_deploys_the_same(shop):
-    write_files(shop.root, {"vars": "TEXT=secret://db\nURL=overridden\nPRICE='$5'"})
+    write_files(shop.root, {"vars": "URL=overridden\nPRICE='$5'"})
     shop.declare("env_file: vars, environment: {URL: 'secret://db'}")
     await shop.run(ALLOWED)
-    assert (shop.variables(), shop.env) == ({"URL": b"canary-1"}, ("TEXT=secret://db", "PRICE=$5"))
+    assert (shop.variables(), shop.env) == ({"URL": b"canary-1"}, ("PRICE=$5",))
     lines = (await shop.run("stack config")).replace("ROOT", str(shop.root)).splitlines(keepends=True)
     write_files(shop.root, {"elsewhere/all.yaml": "".join(one for one in lines if not one.startswith("Warning"))})
     await shop.run("stack plan --resolve-image never --allow-commands -c elsewhere/all.yaml shop")

@@ -165,10 +165,9 @@ def test_unreadable_dot_env_is_ignored(tmp_path: Path) -> None:
     assert remark.is_remark and ".env:1: is ignored: cannot read environment file" in str(remark)
 
 
-def test_empty_env_file_values_are_filled_as_in_docker(tmp_path: Path) -> None:
+def test_blank_env_file_values_stay_blank(tmp_path: Path) -> None:
     (tmp_path / "a.env").write_text("A=\nB=\nC=\nD\nE=\n")
     text = "services: {a: {image: x, env_file: a.env, environment: {C: c}}}"
     found = stack(tmp_path, text, A="1", B="2", C="3", D="4")
-    assert found.services[0].spec.task.container.env == ("A=1", "B=2", "C=c", "D=4", "E=")
-    (remark,) = found.remarks
-    assert "services.a.env_file takes A and B from your environment" in remark
+    assert found.services[0].spec.task.container.env == ("A=", "B=", "C=c", "D=4", "E=")
+    assert not found.remarks
