@@ -14,6 +14,7 @@ from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import encrypt_if_secret, uses_object
 from swarmpy.manager.api.resolve import find_named
+from swarmpy.manager.api.route_options import check_page_is_unused
 from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
@@ -92,6 +93,8 @@ def remove_config_or_secret(tx: Transaction, table: Table[T], ref: str) -> str:
         )
     if isinstance(row, Secret):
         check_secret_is_unused(tx, row.name)
+    else:
+        check_page_is_unused(tx, row.name)
     tx.delete(table, row.id)
     return row.id
 

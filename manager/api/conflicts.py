@@ -13,6 +13,7 @@ from swarmpy.manager.api.data_versions import has_same_data
 from swarmpy.manager.api.networks import check_overlap
 from swarmpy.manager.api.rename_checks import rename_conflicts
 from swarmpy.manager.api.rollout_checks import check_canary_endpoints
+from swarmpy.manager.api.route_options import option_conflicts
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import variable_problems
@@ -78,6 +79,7 @@ def _service_conflicts(
     yield from port_conflicts(view, spec, others)
     yield from edge_port_conflicts(view, spec, stored, others)
     yield from route_conflicts(spec, stored, others)
+    yield from option_conflicts(view, spec, stored, in_deploy=True)
     yield from dns_conflicts(view, spec, stored)
     yield from rename_conflicts(view, spec, before, others, empty_directories)
     yield from variable_problems(view, spec)

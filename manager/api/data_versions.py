@@ -23,6 +23,7 @@ from swarmpy.manager.api.payloads import encrypt_if_secret, read_plaintext, uses
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.rollout_checks import promotion_warnings
+from swarmpy.manager.api.route_options import check_new_page_data
 from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.secret_variables import check_new_variable_data
 from swarmpy.manager.api.services import ServicesApi
@@ -104,6 +105,8 @@ class ConfigOrSecretUpdater(Generic[T]):
         if isinstance(row, Secret) and number != row.number:
             check_new_secret_data(view, row.name, spec.data, self._clock.now())
             check_new_variable_data(view, row.id, spec.data, options.excluded)
+        elif number != row.number:
+            check_new_page_data(view, row.name, spec.data)
         if options.dry_run:
             return ConfigOrSecretUpdateResult(without_data(msgspec.structs.replace(row, number=number)))
         warnings = await self._prepare_new_version(row, spec.data) if number != row.number else ()

@@ -25,6 +25,7 @@ from swarmpy.manager.api.rollout_checks import (
     update_warnings,
 )
 from swarmpy.manager.api.route_moves import offer_routes, specs_before_latest_deploy, with_routes_taken_back
+from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
@@ -109,6 +110,7 @@ def create_service(
     if options.take_routes:
         _release_routes(tx, spec, deploy_id, now_s)
     check_routes(tx, spec, service_id, now_s)
+    check_route_options(tx, spec, None, in_deploy=bool(deploy_id))
     wanted = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, spec)), None)
     warnings.extend(check_variables(tx, None, wanted, deploy_id))
     service = Service(id=service_id, spec=wanted, created_at=now_s, updated_at=now_s, spec_revision=tx.revision)
@@ -208,6 +210,7 @@ def _check_update(
     """Check a resolved spec against the service's present one, and return the warnings."""
     deploy_id = options.deploy_id
     check_canary_endpoints(service, spec)
+    check_route_options(tx, spec, service.spec, in_deploy=bool(deploy_id))
     check_database_replicas(tx, service, spec)
     check_renames(tx, spec, service, deploy_id, now_s, options.empty_directories)
     return [

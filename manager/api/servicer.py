@@ -43,11 +43,13 @@ from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.rebalance import RebalancePlan
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ALERT_RECEIVERS, SERVICES, TOKENS
+from swarmpy.model import features
 from swarmpy.model.access.users import Role
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import NodeAbsence, NodeSpec
+from swarmpy.model.deploys.required_levels import required_levels
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.reports.stats_report import StatsReport
@@ -298,6 +300,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
         _refuse_old_client(not (request.rollback or request.knows_at_most_one))
+        if not request.rollback and request.client_level < features.LEVEL:
+            levels = required_levels(self._services.get(request.service_id).spec)
+            _refuse_old_client(any(level > request.client_level for _, level in levels))
         spec, empty_directories = (None, ()) if request.rollback else await self._examined_spec(request)
         service, warnings = await self._services.update(
             request.service_id,

@@ -14,14 +14,22 @@ from swarmpy.manager.certificates.rows import read_secret, unseal_key
 from swarmpy.manager.dispatcher.mesh import checked_address
 from swarmpy.manager.policy.proxy_protocol import excluded_sources, unknown_addresses_problem
 from swarmpy.manager.policy.route_handovers import changing_services, served_routes
-from swarmpy.manager.policy.routes import affects_routes, edge_settings, find_secret, serves_routes
+from swarmpy.manager.policy.routes import (
+    affects_routes,
+    edge_settings,
+    find_auth_service,
+    find_page,
+    find_secret,
+    serves_routes,
+)
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import ISSUER_KEYS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import CONFIGS, ISSUER_KEYS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
-from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.networking.certificate import ACME_ACCOUNT
-from swarmpy.model.networking.route import DEFAULT_EDGE, RouteSpec, TlsMode
+from swarmpy.model.networking.route import DEFAULT_EDGE, RouteSpec, TlsMode, closed_route
+from swarmpy.model.validate.route_options import page_problem
 from swarmpy.rpc.convert import to_proto
 
 MAX_REMOVALS: Final = 10_000
@@ -35,6 +43,10 @@ _OUTDATED_PROBLEM: Final = (
     "its release is too old for this swarm, so it may not support the options of routes or the PROXY protocol: upgrade "
     "the node, or exclude it with `--route-constraint`"
 )
+_IGNORED_OPTIONS_PROBLEM: Final = (
+    "its release ignores the headers, compression, redirects, rate limits and pages of routes, and responds with 503 "
+    "for services with forward auth: upgrade the node, or exclude it with `--route-constraint`"
+)
 _WITHOUT_ACME: Final = {
     name: value for name, value in msgspec.structs.asdict(DEFAULT_EDGE).items() if name.startswith("acme_")
 }
@@ -45,6 +57,9 @@ class _Route(NamedTuple):
     service_name: str
     spec: RouteSpec
     htpasswd_payload: str
+    auth_service_id: str
+    pages: tuple[bytes, bytes]
+    trusts_identity: bool  # COMPAT(0.10.0): a route of its service has forward auth
 
 
 class _Certificate(NamedTuple):
@@ -77,11 +92,14 @@ class EdgeSet:
         self._new_rules = False  # COMPAT(0.10.0)
         self._unknown_addresses_problem = ""
         self._changing_services: set[str] = set()
+        self._has_pages = self._has_forward_auth = self._has_new_options = False
 
     def is_affected_by(self, commit: Commit) -> bool:
         """Return whether a commit may have changed the routes, or the service that gets a moving route's requests."""
-        if affects_routes(commit):
+        if affects_routes(commit) or (self._has_pages and CONFIGS in commit.tables):
             return True
+        if self._has_forward_auth and any(not (row.before and row.after) for row in commit.changes_to(SERVICES)):
+            return True  # it may have created or removed an auth service
         if not self._changing_services:
             return False
         tasks = filter(None, (change.after or change.before for change in commit.changes_to(TASKS)))
@@ -95,6 +113,8 @@ class EdgeSet:
         """Return the routing problems that a node has because it, or another node, runs an outdated release."""
         if node.description.is_outdated:
             return (_OUTDATED_PROBLEM,)
+        if self._has_new_options and _ignores_options(node):  # COMPAT(0.10.0)
+            return (_IGNORED_OPTIONS_PROBLEM,)
         return (self._unknown_addresses_problem,) if self._unknown_addresses_problem else ()
 
     @property
@@ -105,6 +125,10 @@ class EdgeSet:
     def refresh(self, view: StoreView) -> bool:
         """Reread routes and certificates from the store; return whether the nodes that serve routes need an update."""
         entries, self._changing_services = dict(_read_entries(view)), changing_services(view)
+        specs = [entry.spec for entry in entries.values() if isinstance(entry, _Route)]
+        self._has_pages = any(spec.config_names for spec in specs)
+        self._has_forward_auth = any(spec.forward_auth for spec in specs)
+        self._has_new_options = any(spec.has_new_options for spec in specs)
         changed = [key for key, entry in entries.items() if self._entries.get(key) != entry]
         changed += self._entries.keys() - entries.keys()
         account = view.get(ISSUER_KEYS, ACME_ACCOUNT)
@@ -126,7 +150,9 @@ class EdgeSet:
             self._changed_at, self._complete_before = {}, self.revision
         return True
 
-    def update_since(self, view: StoreView, revision: int, *, ignores_tls: bool = False) -> pb.EdgeUpdate:
+    def update_since(
+        self, view: StoreView, revision: int, *, ignores_tls: bool = False, ignores_options: bool = False
+    ) -> pb.EdgeUpdate:
         """Return the changes to routes and certificates for a node that is at `revision`; 0 gets a complete update.
 
         `view` must be the view that was last passed to `refresh`.
@@ -145,6 +171,8 @@ class EdgeSet:
             if isinstance(entry, _Route):
                 if ignores_tls and entry.spec.backend_tls:
                     entry = entry._replace(spec=msgspec.structs.replace(entry.spec, maintenance=True))
+                if ignores_options and entry.trusts_identity:
+                    entry = entry._replace(spec=closed_route(entry.spec))
                 update.routes.append(_route_message(view, entry))
             elif isinstance(entry, _Certificate):
                 key_pem = unseal_key(view, entry.row_id, entry.sealed_key)
@@ -192,7 +220,9 @@ class EdgeSubscription:
         if node is not None and edge.is_served_by(node):
             if self._sent == edge.revision:
                 return None
-            update = edge.update_since(view, self._sent, ignores_tls=_ignores_backend_tls(node))
+            update = edge.update_since(
+                view, self._sent, ignores_tls=_ignores_backend_tls(node), ignores_options=_ignores_options(node)
+            )
             self._sent, self._may_hold_routes = edge.revision, True
             return update
         if not self._may_hold_routes:
@@ -209,15 +239,29 @@ def _ignores_backend_tls(node: Node) -> bool:
     return node.description.is_outdated and "route-options" not in node.description.capabilities
 
 
+def _ignores_options(node: Node) -> bool:  # COMPAT(0.10.0)
+    return Capability.FORWARD_AUTH not in node.description.capabilities
+
+
 def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate]]:
-    certificates = HostCertificates(view)
-    for service_id, service_name, route in served_routes(view):
+    certificates, routes = HostCertificates(view), served_routes(view)
+    with_forward_auth = {route.service_id for route in routes if route.spec.forward_auth}
+    for service_id, service_name, route in routes:
         secret = find_secret(view, route.basic_auth) if route.basic_auth else None
-        yield (route.host, route.path), _Route(service_id, service_name, route, secret.payload if secret else "")
+        auth = find_auth_service(view, route.forward_auth) if route.forward_auth else None
+        pages = _read_page(view, route.error_page), _read_page(view, route.maintenance_page)
+        resolved = (secret.payload if secret else "", auth.id if auth else "", pages, service_id in with_forward_auth)
+        yield (route.host, route.path), _Route(service_id, service_name, route, *resolved)
         if route.tls is not TlsMode.OFF:
             for host in route.hosts:
                 if (row := certificates.served(route, host)).chain_pem:
                     yield (host, ""), _Certificate(row.id, row.chain_pem, row.sealed_key)
+
+
+def _read_page(view: StoreView, name: str) -> bytes:
+    """Return a page, or no bytes for the default page. A rollback may name a config that is gone or has changed."""
+    config = find_page(view, name)
+    return b"" if config is None or page_problem(config.spec.data) else config.spec.data
 
 
 def _route_message(view: StoreView, route: _Route) -> pb.EdgeRoute:
@@ -227,4 +271,7 @@ def _route_message(view: StoreView, route: _Route) -> pb.EdgeRoute:
         service_name=route.service_name,
         spec=cast(types_pb2.RouteSpec, to_proto(route.spec)),
         htpasswd=htpasswd.decode(errors="replace"),
+        auth_service_id=route.auth_service_id,
+        error_page=route.pages[0],
+        maintenance_page=route.pages[1],
     )

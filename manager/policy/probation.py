@@ -30,6 +30,7 @@ from swarmpy.model.networking.endpoints import (
     Transport,
 )
 from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route_options import IDENTITY_HEADERS, split_header
 from swarmpy.model.reports.urls import NON_HTTP_PORTS, is_web_port
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.mounts import writable_mounts
@@ -83,6 +84,20 @@ def _only_warns(service: Service) -> bool:
     return service.allows_regressions or is_unmonitored(service.spec)
 
 
+def _expects_new_headers(service: Service) -> bool:
+    """Return whether the new version may rely on request headers that its routes did not add before.
+
+    The smoke test lacks them: it has no user, and goes straight to the task.
+    """
+    return not _added_headers(service.spec) <= _added_headers(service.previous_spec or service.spec)
+
+
+def _added_headers(spec: ServiceSpec) -> set[str]:
+    identity = (route.auth_headers or IDENTITY_HEADERS for route in spec.routes if route.forward_auth)
+    constant = (split_header(entry) for route in spec.routes for entry in route.request_headers)
+    return {name for names in identity for name in names} | {name for name, value in constant if value}
+
+
 def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], reference: Task | None) -> SmokeTest | None:
     """Return the smoke test that compares a new task with `reference`; None if the user has set other update checks."""
     spec = service.effective_spec
@@ -98,7 +113,9 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
         for task in newest_first
     )
     previous_status = next(filter(None, statuses), service.baseline.http_status if service.baseline else 0)
-    test = replace(test, previous_status=previous_status, only_warns=_only_warns(service))
+    test = replace(
+        test, previous_status=previous_status, only_warns=_only_warns(service) or _expects_new_headers(service)
+    )
     if service.spec_version > 1:
         test = replace(test, redirects=_redirect_scope(view, service, tasks, test))
     if reference is None:
@@ -133,7 +150,7 @@ def first_request(spec: ServiceSpec) -> SmokeTest | None:
     Ports that expect TLS or a PROXY header are skipped. So are ports that may belong to a database or a broker: Redis
     logs an HTTP request as an attack.
     """
-    tests = list(map(route_request, spec.routes))
+    tests = [route_request(route) for route in spec.routes if not route.redirect_for(route.path)]
     ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
     ingress = [port for port in ports if port.publish and port.mode is PublishMode.INGRESS]
     tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
@@ -151,6 +168,9 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
     The caller must send a request only if its `is_http` is set.
     """
     tests = {f"route {route.address}": route_request(route) for route in spec.routes if not route.maintenance}
+    for route in spec.routes:  # no task would get this request through the route, so its response proves nothing
+        if not route.maintenance and (route.forward_auth or route.redirect_for(route.path)):
+            tests[f"route {route.address}"] = replace(route_request(route), is_http=False)
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:
             name = f"published port {port.published}" if port.published else f"port {port.target} of {spec.name}"

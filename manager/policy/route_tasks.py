@@ -7,13 +7,16 @@ from collections.abc import Iterable, Iterator
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
+from swarmpy.manager.policy.routes import find_auth_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.networking.route_status import RouteStatus
 from swarmpy.model.states import ModeKind
 from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.route_claims import auth_port_problem
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -38,9 +41,20 @@ def with_ready_tasks(view: StoreView, routes: Iterable[RouteStatus]) -> Iterator
             ready_tasks=len(ports),
             former_ports=former_ports,
             firewall_problems=firewalls,
+            auth_problem=_auth_problem(view, route.spec.forward_auth) if route.spec.forward_auth else "",
             is_idle=service.is_idle,
             has_no_replicas=service.spec.mode.kind is ModeKind.REPLICATED and not service.spec.mode.replicas,
         )
+
+
+def _auth_problem(view: StoreView, auth: ForwardAuthSpec) -> str:
+    if (service := find_auth_service(view, auth)) is None:
+        return f"auth service {auth.service} does not exist: create it, or name another"
+    if service.is_idle or has_ready_task(view, service, auth.port):
+        return ""
+    return auth_port_problem(service.spec, auth.port) or (
+        f"auth service {auth.service} has no ready task on port {auth.port}: see `swarmpy service ps {auth.service}`"
+    )
 
 
 def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, str]:

@@ -6,15 +6,25 @@ from collections.abc import Iterator
 from typing import Final
 
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import CERTIFICATES, CLUSTERS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS, SERVICES
+from swarmpy.manager.store.tables import (
+    CERTIFICATES,
+    CLUSTERS,
+    CONFIGS,
+    ISSUER_KEYS,
+    ROUTE_HANDOVERS,
+    SECRETS,
+    SERVICES,
+)
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.networking.route import EdgeSpec, RouteSpec
+from swarmpy.model.networking.route_options import ForwardAuthSpec
+from swarmpy.model.spec.config import Config
 from swarmpy.model.spec.secret import Secret
 from swarmpy.model.workload.service import Service
 
-ROUTE_TABLES: Final = (CERTIFICATES, CLUSTERS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS, SERVICES)
+ROUTE_TABLES: Final = (CERTIFICATES, CLUSTERS, CONFIGS, ISSUER_KEYS, ROUTE_HANDOVERS, SECRETS, SERVICES)
 """The tables to watch for `affects_routes`."""
 
 
@@ -28,6 +38,15 @@ def all_routes(view: StoreView) -> Iterator[tuple[Service, RouteSpec]]:
 
 def find_secret(view: StoreView, name_or_id: str) -> Secret | None:
     return view.get(SECRETS, name_or_id) or next(iter(view.find(SECRETS, "name", name_or_id)), None)
+
+
+def find_page(view: StoreView, name: str) -> Config | None:
+    """Return the config that a route shows as a page. It is looked up as the check of a deployer's rights does."""
+    return (view.get(CONFIGS, name) or next(iter(view.find(CONFIGS, "name", name)), None)) if name else None
+
+
+def find_auth_service(view: StoreView, auth: ForwardAuthSpec) -> Service | None:
+    return view.get(SERVICES, auth.service) or next(iter(view.find(SERVICES, "name", auth.service)), None)
 
 
 def find_dns_secret(view: StoreView) -> Secret | None:

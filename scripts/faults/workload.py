@@ -26,6 +26,7 @@ from scripts.cluster import Node
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model import features
 from swarmpy.rpc.dial import unix_channel
 from swarmpy.rpc.status import to_error
 from tests.sim.raft.history import History, Kind, Operation
@@ -169,6 +170,7 @@ class WorkloadClient:
                 service_id=found.service.id,
                 version=found.service.version,
                 knows_at_most_one=True,
+                client_level=features.LEVEL,
             )
             request.spec.CopyFrom(found.service.spec)
             request.spec.labels[LABEL] = operation.argument

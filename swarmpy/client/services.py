@@ -15,6 +15,7 @@ from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
 from swarmpy.errors import Code, Problem, precondition
+from swarmpy.model import features
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
@@ -122,6 +123,7 @@ class Services:
             version=service.version,
             deploy_id=deploy_id,
             take_routes=take_routes,
+            client_level=features.LEVEL,
             knows_at_most_one=True,  # managers take a client without it for an old one
             allow_regressions=allow_regressions,
         )

@@ -25,6 +25,7 @@ from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec.secret_variables import secret_variables, variable_value
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
+from swarmpy.model.validate.route_options import page_problem
 from swarmpy.parsing.data import read_data_file
 from swarmpy.parsing.file_references import parse_mode
 
@@ -228,7 +229,8 @@ def used_data(specs: Collection[ServiceSpec]) -> set[tuple[str, str]]:
 def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec] = ()) -> list[StackConfigOrSecret]:
     """Return the secrets and configs with their data loaded and validated.
 
-    A secret that `specs` use as an environment variable is also checked to be a valid variable value.
+    A secret that `specs` use as an environment variable is also checked to be a valid variable value, and a
+    config that their routes show to be a valid page.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
@@ -237,6 +239,7 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
     variables = {
         reference.source: reference for spec in specs for reference in secret_variables(spec.task.container).values()
     }
+    pages = {name for spec in specs for route in spec.routes for name in route.config_names}
     found = []
     for declared in data:
         if declared.spec is None:
@@ -248,6 +251,8 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
             content = text if declared.file is None else read_data_file(declared.file, declared.kind.max_bytes)
             if declared.kind is SECRET and declared.name in variables:
                 variable_value(variables[declared.name], content)
+            if declared.kind is not SECRET and declared.name in pages and (unfit := page_problem(content)):
+                raise invalid(unfit)
         except SwarmError as error:
             diagnostics.error(node_at(declared.node, key), f"{declared.path}.{key}", error.message)
             continue

@@ -233,6 +233,9 @@ def _check_tasks(route: RouteStatus) -> Check:
     if spec.maintenance:
         fix = f"run `swarmpy service update --route-add {spec.address}:{spec.port},maintenance=false {service}`"
         return Check(Outcome.WARNING, "Route", f"{spec.address} shows the maintenance page", fix)
+    if route.auth_problem:
+        problem, _, fix = route.auth_problem.partition(": ")
+        return Check(Outcome.FAILED, "Route", f"{spec.address} admits no one, because its {problem}", fix)
     target = f"{spec.address} goes to port {spec.port} of service {service}"
     text = f"{target}, with {route.ready_tasks} ready"
     if route.ready_tasks:

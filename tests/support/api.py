@@ -58,6 +58,7 @@ class ControlApiHarness:
             service_id=service.id,
             version=service.version if version is None else version,
             knows_at_most_one=True,
+            client_level=features.LEVEL,
             spec=cast(types.ServiceSpec, to_proto(spec)),
         )
         if auth is not None:

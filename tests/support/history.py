@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES
+from swarmpy.model import features
 from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
@@ -58,7 +59,12 @@ class Cluster:
             if self.view().count(SERVICES, "name", one.name):
                 old = self.get(one.name)
                 await self.call(
-                    "UpdateService", service_id=old.id, version=old.version, knows_at_most_one=True, **fields
+                    "UpdateService",
+                    service_id=old.id,
+                    version=old.version,
+                    knows_at_most_one=True,
+                    client_level=features.LEVEL,
+                    **fields,
                 )
             else:
                 await self.call("CreateService", **fields)

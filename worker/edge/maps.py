@@ -120,6 +120,8 @@ def _problems(state: EdgeState, valid: list[Route]) -> Iterator[str]:
         yield f"this node cannot serve the routes {invalid[:500]}: remove them, or upgrade the node"
     if len(valid) > MAX_ROUTES:
         yield f"a node serves at most {MAX_ROUTES} routes, but there are {len(valid)}: remove some"
+    if not state.new_rules and any(route.spec.has_new_options for route in valid):  # COMPAT(0.10.0)
+        yield "until HAProxy is replaced, it ignores new options of routes, and closes services with forward auth"
     if (count := sum(route.spec.compress for route in valid)) > MAX_COMPRESSED_ROUTES:
         yield f"a node compresses at most {MAX_COMPRESSED_ROUTES} routes, but {count} have that option: remove some"
 

@@ -22,7 +22,7 @@ from swarmpy.worker.session.session import Session
 if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 
-_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, KEPT_RELEASE_MARKER)
+_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.FORWARD_AUTH, KEPT_RELEASE_MARKER)
 """The capabilities that a leaving node still advertises.
 
 The node needs them to drain connections, and to keep its routes across a reboot.

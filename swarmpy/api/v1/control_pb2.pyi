@@ -1790,6 +1790,7 @@ class UpdateServiceRequest(_message.Message):
     IN_DEPLOY_FIELD_NUMBER: _builtins.int
     KNOWS_AT_MOST_ONE_FIELD_NUMBER: _builtins.int
     ALLOW_REGRESSIONS_FIELD_NUMBER: _builtins.int
+    CLIENT_LEVEL_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
     version: _builtins.int
@@ -1805,6 +1806,8 @@ class UpdateServiceRequest(_message.Message):
     """managers refuse a spec without it, since that client would drop fields"""
     allow_regressions: _builtins.bool
     """do not judge the version against what worked before"""
+    client_level: _builtins.int
+    """The client's feature level. A client may not update a service that uses a later one, since it would drop fields."""
     @_builtins.property
     def spec(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1830,10 +1833,11 @@ class UpdateServiceRequest(_message.Message):
         in_deploy: _builtins.str = ...,
         knows_at_most_one: _builtins.bool = ...,
         allow_regressions: _builtins.bool = ...,
+        client_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "auth", b"auth", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "auth", b"auth", "client_level", b"client_level", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

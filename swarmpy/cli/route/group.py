@@ -198,7 +198,7 @@ def _row(status: RouteStatus, now: float) -> dict[str, Any]:
         other.problem if other is certificate else f"{other.host}: {other.problem}"
         for other in status.certificates
         if other.problem
-    ]
+    ] + ([status.auth_problem] if status.auth_problem else [])
     expires_at = certificate.expires_at if certificate else 0.0
     return {
         "Route": spec.address,

@@ -16,7 +16,7 @@ from swarmpy.compose.key_paths import node_at
 from swarmpy.errors import invalid
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.workload.route_claims import RouteClaims
+from swarmpy.model.workload.route_claims import RouteClaims, auth_port_problem
 from swarmpy.parsing import routes
 
 _PLURAL_KEYS: Final = ("request-header", "response-header", "redirect", "auth-header")
@@ -49,10 +49,17 @@ def parse_routes(
 def check_route_conflicts(
     specs: Mapping[str, ServiceSpec], services: Mapping[str, YamlNode], diagnostics: StackDiagnostics
 ) -> None:
-    """Report conflicts between the routes of two services, which would otherwise fail partway through a deploy."""
-    claims = RouteClaims()
+    """Report conflicts between the routes of two services, which would otherwise fail partway through a deploy.
+
+    Also report each auth service of the stack that a route cannot use.
+    """
+    claims, by_name = RouteClaims(), {spec.name: spec for spec in specs.values()}
     for name, spec in specs.items():
-        for conflict in filter(None, map(claims.conflict, spec.routes)):
+        auth_services = dict.fromkeys(route.forward_auth for route in spec.routes if route.forward_auth)
+        auth_problems = (
+            auth_port_problem(by_name[auth.service], auth.port) for auth in auth_services if auth.service in by_name
+        )
+        for conflict in filter(None, (*map(claims.conflict, spec.routes), *auth_problems)):
             key = "x-swarmpy.routes"
             diagnostics.error(node_at(services[name], key), f"services.{name}.{key}", conflict)
         claims.add(f"service {name}", spec.routes)

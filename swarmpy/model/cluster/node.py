@@ -74,6 +74,7 @@ class Capability(enum.StrEnum):
     MACVLAN = "macvlan"
     PRIVILEGED = "privileged"
     EDGE = "edge"
+    FORWARD_AUTH = "forward-auth"  # COMPAT(0.10.0): the node enforces it, or else closes the route itself
     UPGRADE = "upgrade"
     REBOOT = "reboot"
     SWARM_IMAGES = "swarm-images"  # COMPAT(0.10.0): only the scheduler of 0.8.0 reads it

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.model.deploys.protection import keep_at_most_one, keep_backups, protection_warnings
-from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
 
@@ -113,7 +113,10 @@ def _restrict(restored: Sequence[RouteSpec], present: Sequence[RouteSpec]) -> It
         if route.path == path:
             yield restricted
         elif strict and restricted != route:
-            yield replace(restricted, path=path, strip_prefix=strict.strip_prefix, redirect_from=())
+            redirects = tuple(redirect for redirect in route.redirects if is_below(redirect.source, path))
+            yield replace(
+                restricted, path=path, strip_prefix=strict.strip_prefix, redirect_from=(), redirects=redirects
+            )
 
 
 def _route_for(routes: Sequence[RouteSpec], path: str) -> RouteSpec | None:

@@ -105,6 +105,12 @@ class RouteSpec(Model, frozen=True):
         return tuple(name for name in (self.error_page, self.maintenance_page) if name)
 
     @property
+    def has_new_options(self) -> bool:  # COMPAT(0.10.0)
+        """Whether the route has an option that 0.8.0 does not know."""
+        headers = self.request_headers or self.response_headers
+        return any((headers, self.compress, self.redirects, self.rate_limit, self.config_names, self.forward_auth))
+
+    @property
     def is_restricted(self) -> bool:
         """Whether the route admits only some clients."""
         return bool(self.allow or self.basic_auth or self.forward_auth)
@@ -113,6 +119,15 @@ class RouteSpec(Model, frozen=True):
         """Return the route without the values of its request headers, which may be passwords."""
         headers = map(split_header, self.request_headers)
         return replace(self, request_headers=tuple(f"{name}={value and placeholder}" for name, value in headers))
+
+    def redirect_for(self, path: str) -> RedirectSpec | None:
+        """Return the redirect of a request's path: the one for exactly that path, or else for its longest prefix."""
+        matches = (
+            redirect
+            for redirect in self.redirects
+            if redirect.source == path or (redirect.is_prefix and is_below(path, redirect.source[:-1]))
+        )
+        return max(matches, key=lambda redirect: (not redirect.is_prefix, len(redirect.source)), default=None)
 
     def covers(self, path: str) -> bool:
         """Return whether a request's path is the route's path or below it."""

@@ -12,8 +12,7 @@ RATE_PERIODS_S: Final = {"s": 1, "m": 60, "h": 3600}
 MAX_PAGE_BYTES: Final = 10 * 1024
 """The size limit of an error page, which must fit into one HAProxy command after it is encoded."""
 MAX_COMPRESSED_ROUTES: Final = 256
-MAX_AUTH_SERVICES: Final = 24
-"""HAProxy has a fixed number of backends for compression, and this many beyond those of the routes."""
+"""The limit for the whole cluster: HAProxy has a fixed number of backends that compress."""
 IDENTITY_HEADERS: Final = (
     *("Remote-User", "Remote-Groups", "Remote-Name", "Remote-Email"),  # Authelia
     *("X-Auth-Request-User", "X-Auth-Request-Groups", "X-Auth-Request-Email", "X-Auth-Request-Preferred-Username"),

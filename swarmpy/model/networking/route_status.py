@@ -49,7 +49,8 @@ class RouteStatus(Model, frozen=True):
     `ready_tasks` counts the tasks that answer its requests. Some of those tasks may run a version in which the route
     had another port; `former_ports` has that port for each such task. `firewall_problems` has the messages of the nodes
     whose firewall blocks task traffic and that run one of those tasks, by node name. `is_idle` is whether the service
-    was scaled to zero until its next request, and `has_no_replicas` whether a user scaled it to zero.
+    was scaled to zero until its next request, and `has_no_replicas` whether a user scaled it to zero. `auth_problem`
+    is why its auth service cannot be asked.
     """
 
     service_id: str
@@ -61,6 +62,7 @@ class RouteStatus(Model, frozen=True):
     firewall_problems: dict[str, str] = {}
     is_idle: bool = False
     has_no_replicas: bool = False
+    auth_problem: str = ""
 
     @property
     def troubled_redirects(self) -> tuple[CertificateStatus, ...]:

@@ -8,8 +8,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from swarmpy.errors import Problem
-from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import (
+    MAX_PAGE_BYTES,
     RATE_PERIODS_S,
     REDIRECT_STATUSES,
     ForwardAuthSpec,
@@ -63,6 +64,15 @@ def check_options(path: str, route: RouteSpec) -> Iterator[Problem]:
     elif route.auth_headers:
         yield Problem(f"{path}.auth_headers", "auth headers need forward auth: add it, or remove them")
     yield from _check_names(f"{path}.auth_headers", route.auth_headers)
+
+
+def page_problem(data: bytes) -> str:
+    """Return why data cannot be an error page, with the remedy, or "" if it can."""
+    if len(data) > MAX_PAGE_BYTES:
+        return f"a page has at most {MAX_PAGE_BYTES:,} bytes, not {len(data):,}: link to its images and styles"
+    if b"\0" in data or data.decode(errors="ignore").encode() != data:
+        return "a page must be text in UTF-8: convert the file"
+    return ""
 
 
 def _check_headers(path: str, entries: Sequence[str]) -> Iterator[Problem]:
@@ -128,12 +138,9 @@ def _redirect_problem(route: RouteSpec, redirect: RedirectSpec) -> str:
 
 def _loops(route: RouteSpec, first: RedirectSpec) -> bool:
     """Return whether a client that follows the redirects from `first` has not arrived when a browser gives up."""
-    exact = {redirect.source: redirect for redirect in route.redirects}
-    prefixes = sorted((redirect for redirect in route.redirects if redirect.is_prefix), key=lambda r: -len(r.source))
     path, schemes = first.source, ("", "http") if route.tls is TlsMode.OFF else ("", "http", "https")
     for _ in range(20):
-        matches = (redirect for redirect in prefixes if is_below(path, redirect.source[:-1]))
-        if (redirect := exact.get(path) or next(matches, None)) is None:
+        if (redirect := route.redirect_for(path)) is None:
             return False
         rest = path[len(redirect.source) - 2 :]
         url = urlsplit(redirect.target[:-2] + rest if redirect.keeps_rest else redirect.target)

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 
 from msgspec.structs import replace
 
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.dashboard import is_dashboard
@@ -84,3 +85,15 @@ def conflicting_services(spec: ServiceSpec, services: Iterable[Service]) -> tupl
     claims.add(spec.name, spec.routes)
     others = (service for service in services if service.name != spec.name)
     return tuple(other for other in others if without_conflicting_routes(other.spec, claims) is not other.spec)
+
+
+def auth_port_problem(auth_service: ServiceSpec, port: int) -> str:
+    """Return why nodes cannot send forward auth's requests to a service's port, with the remedy, or "" if they can."""
+    name, ports = auth_service.name, auth_service.effective_endpoint.ports
+    found = [other for other in ports if other.target == port and other.transport is Transport.TCP]
+    if not found:
+        return f"auth service {name} does not expose port {port}: give it `expose: [{port}]`, or `--expose {port}`"
+    needs_tls = any(route.port == port and route.backend_tls for route in auth_service.routes)
+    if needs_tls or any(other.proxy_protocol for other in found):
+        return f"auth service {name} expects TLS or a PROXY header on port {port}: name a port that speaks plain HTTP"
+    return ""

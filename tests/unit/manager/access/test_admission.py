@@ -13,6 +13,7 @@ from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.spec.secret import SecretSpec
@@ -134,6 +135,7 @@ NEED_AN_EXCEPTION = [
     ("host=bank.example", service_spec(routes=(RouteSpec("bank.example", 80, path="/login"),))),
     ("host=a.example,host=b.example", service_spec(routes=(RouteSpec("a.example", 80, redirect_from=("b.example",)),))),
     ("host=a.example,secret=bank_key", service_spec(routes=(RouteSpec("a.example", 80, basic_auth="bank_key"),))),
+    ("host=a.example,config=bank_conf", service_spec(routes=(RouteSpec("a.example", 80, error_page="bank_conf"),))),
     ("managers", constrained("node.role == Manager")),
 ]
 
@@ -445,6 +447,22 @@ async def test_a_config_cannot_be_rotated_into_a_job_that_may_run_on_managers(sw
         assert "`--allow managers`" in await refused(
             swarm.config_versions.update(spec.name, 0, spec, pb.DataUpdate(), "")
         )
+
+
+async def test_a_deployer_names_only_its_own_auth_service_or_an_allowed_one(swarm):
+    def protected_by(name):
+        return service_spec(routes=(RouteSpec("a.example", 80, forward_auth=ForwardAuthSpec(name, 80)),))
+
+    for stack in ("shop", "bank"):
+        routes = (RouteSpec(f"login.{stack}.example", 80),)
+        await swarm.create(replace(service_spec(routes=routes), name=f"{stack}_login", labels=in_stack(stack)))
+    with acting("host=a.example"):
+        await swarm.create(protected_by("shop_login"))
+        for name in ("bank_login", "bank_missing"):
+            assert f"`--allow auth={name}`" in await refused(swarm.update(protected_by(name)))
+    with acting("host=a.example", "auth=bank_login"):
+        await swarm.update(protected_by("bank_login"))
+    assert swarm.service().spec.routes[0].forward_auth.service == "bank_login"
 
 
 async def test_the_passwords_of_a_route_to_a_service_with_more_access_cannot_be_rotated(swarm):

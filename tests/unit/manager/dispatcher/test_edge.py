@@ -10,13 +10,17 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
 from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet
-from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES
-from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
+from swarmpy.manager.store.tables import ATTACHMENTS, CONFIGS, NETWORKS, NODES, SERVICES
+from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec
 from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
 from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
+from swarmpy.model.networking.route_options import ForwardAuthSpec
+from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import NetworkDriver
 from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.service import Service
 from swarmpy.security.server_certificates import issue_internal, new_internal_root
 from tests.support.certificates import set_routes, set_secret, set_settings
 from tests.support.dispatcher_harness import run_dispatcher
@@ -155,3 +159,24 @@ async def test_a_session_that_is_behind_too_many_removals_starts_over():
         edge.refresh(store.view())
         update = edge.update_since(store.view(), behind)
     assert (update.complete, [one.spec.host for one in update.routes]) == (True, [A.host])
+
+
+@pytest.mark.parametrize("is_current", [False, True])
+async def test_a_node_that_ignores_forward_auth_gets_the_services_routes_closed(leader, is_current):
+    await set_routes(leader.store, A, B)
+    async with leader.worker(edge=True, markers=(Capability.FORWARD_AUTH.value,) * is_current) as worker:
+        await worker.next("edge")
+        await set_routes(leader.store, replace(A, forward_auth=ForwardAuthSpec("login", 80)), B)
+        routes = (await worker.next("edge")).routes
+        assert [route.spec.maintenance and not route.htpasswd for route in routes] == [not is_current] * 2
+        assert bool(leader.dispatcher.edge_nodes(0)[0].problems) != is_current
+
+
+async def test_routes_follow_their_auth_service_and_their_page(leader):
+    await set_routes(leader.store, replace(A, forward_auth=ForwardAuthSpec("login", 80), error_page="page"))
+    async with leader.worker(edge=True, markers=(Capability.FORWARD_AUTH.value,)) as worker:
+        await worker.next("edge")
+        await put(leader.store, SERVICES, Service(id="new", spec=ServiceSpec(name="login")))
+        assert [route.auth_service_id for route in (await worker.next("edge")).routes] == ["new"]
+        await put(leader.store, CONFIGS, Config(id="c", spec=ConfigSpec("page", data=b"Sorry")))
+        assert [route.error_page for route in (await worker.next("edge")).routes] == [b"Sorry"]

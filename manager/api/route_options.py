@@ -1,0 +1,102 @@
+"""Checks of the options of routes against the rest of the cluster: auth services, pages and the swarm's limits.
+
+A rollback is not checked. A route without its auth service admits no one, and one without its page shows the default.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from functools import partial
+from typing import Final
+
+from swarmpy.errors import Problem, invalid, precondition
+from swarmpy.manager.access.visibility import may_see, unfiltered
+from swarmpy.manager.api.dependents import format_names
+from swarmpy.manager.policy.routes import all_routes, find_auth_service, find_page
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES, ForwardAuthSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.validate.route_options import page_problem
+from swarmpy.model.workload.route_claims import auth_port_problem
+
+MAX_BACKENDS: Final = 1024
+"""HAProxy has this many backends, of which each route and each auth service needs one."""
+
+
+def check_route_options(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, *, in_deploy: bool) -> None:
+    """Raise FAILED_PRECONDITION for the first of the `option_conflicts`."""
+    for problem in option_conflicts(view, spec, before, in_deploy=in_deploy):
+        raise precondition(problem.message)
+
+
+def option_conflicts(
+    view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, *, in_deploy: bool
+) -> Iterator[Problem]:
+    """Yield why the options that a spec adds cannot work. The caller must be allowed to use what they name.
+
+    Args:
+        in_deploy: the stack's own services and configs may not exist yet. The client has checked them in the file.
+    """
+    if not spec.routes or (before is not None and before.routes == spec.routes):
+        return
+    view, stored = unfiltered(view), before.routes if before else ()
+    own = (f"{spec.labels[STACK_LABEL]}_",) if in_deploy and STACK_LABEL in spec.labels else ()
+    known = {name for route in stored for name in (route.forward_auth, *route.config_names)}
+    for number, route in enumerate(spec.routes):
+        problems = [
+            _page_problem(view, name) for name in route.config_names if not (name in known or name.startswith(own))
+        ]
+        if (auth := route.forward_auth) and auth not in known and not auth.service.startswith(own):
+            problems.append(_auth_problem(view, spec, auth))
+        yield from (Problem(f"routes[{number}]", f"route {route.address}: {text}") for text in problems if text)
+    others = [route for service, route in all_routes(view) if service.name != spec.name]
+    yield from _limit_problems([*others, *stored], [*others, *spec.routes])
+
+
+def _page_problem(view: StoreView, name: str) -> str:
+    if (config := find_page(view, name)) is None:
+        return f"config {name} not found: create it with `swarmpy config create {name} FILE`"
+    return (problem := page_problem(config.spec.data)) and f"config {name} cannot be a page: {problem}"
+
+
+def _auth_problem(view: StoreView, spec: ServiceSpec, auth: ForwardAuthSpec) -> str:
+    if auth.service == spec.name:
+        return auth_port_problem(spec, auth.port)
+    if (service := find_auth_service(view, auth)) is None:
+        return f"auth service {auth.service} not found: create it first, and name one of another stack as STACK_SERVICE"
+    return auth_port_problem(service.spec, auth.port)
+
+
+def _limit_problems(before: list[RouteSpec], after: list[RouteSpec]) -> Iterator[Problem]:
+    if sum(route.compress for route in after) > max(MAX_COMPRESSED_ROUTES, sum(route.compress for route in before)):
+        yield Problem("routes", f"at most {MAX_COMPRESSED_ROUTES} routes of a swarm can compress: turn it off for some")
+    auth_ports = {(route.forward_auth.service, route.forward_auth.port) for route in after if route.forward_auth}
+    if auth_ports and len(after) >= len(before) and len(after) + len(auth_ports) > MAX_BACKENDS:
+        yield Problem(
+            "routes", f"a swarm can have at most {MAX_BACKENDS} routes and auth services together: remove some"
+        )
+
+
+def check_new_page_data(view: StoreView, name: str, data: bytes) -> None:
+    """Raise INVALID_ARGUMENT if routes show a config as a page, and cannot show its new data."""
+    if (problem := page_problem(data)) and (addresses := _routes_with_page(view, name)):
+        raise invalid(f"config {name} is the page of {format_names('route', addresses)}, and {problem}")
+
+
+def check_page_is_unused(view: StoreView, name: str) -> None:
+    """Raise FAILED_PRECONDITION if a route shows a config as a page."""
+    if addresses := _routes_with_page(view, name):
+        raise precondition(
+            f"config {name} is in use by {format_names('route', addresses)}: change or remove them first"
+        )
+
+
+def _routes_with_page(view: StoreView, name: str) -> list[str]:
+    return sorted(
+        {
+            route.address if may_see(service) else "(of another stack)"
+            for service, route in all_routes(unfiltered(view))
+            if any(page and page.name == name for page in map(partial(find_page, unfiltered(view)), route.config_names))
+        }
+    )
