@@ -32,6 +32,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.MEMBER_AWAITED: 120.0,
     Condition.DATA_LEFT_BEHIND: 0.0,
     Condition.DATA_MISSING: 0.0,
+    Condition.DATA_SPLIT: 0.0,
     Condition.DATA_HALF_INITIALIZED: 0.0,
     Condition.UNSAVED_FILES: 0.0,
     Condition.RULES_CHANGED: 60.0,  # nodes first report their images' volumes, which add services to the list

@@ -17,6 +17,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
 from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.replica_data import gathered_mounts
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
@@ -87,12 +88,12 @@ def place_near_data(
 def nodes_with_unclaimed_data(
     view: StoreView, version: ServiceVersion, nodes_with_volume: Callable[[str], Collection[str]]
 ) -> set[str]:
-    """Return the nodes that have a volume which a single-replica service mounts, but which no replica has used yet.
+    """Return the nodes that have a volume which a service on one node mounts, but which no replica has used yet.
 
     A user may have created and filled such a volume. Only the nodes with the most such volumes are returned.
     """
     service = view.get(SERVICES, version.service_id)
-    if service is None or not is_single_replica(service.spec):
+    if service is None or not (is_single_replica(service.spec) or gathered_mounts(view, service.spec)):
         return set()
     unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))

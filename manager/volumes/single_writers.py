@@ -20,35 +20,24 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
 from swarmpy.manager.volumes.location import claims_by, newest_first
 from swarmpy.manager.volumes.replica_data import is_remote
-from swarmpy.model.deploys.single_writers import has_remote_database, is_single_database
+from swarmpy.model.deploys.single_writers import (
+    has_remote_database,
+    is_single_database,
+    one_writer_note,
+    with_one_writer,
+)
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import UpdateOrder
 from swarmpy.model.workload.service import Service
 
 
 def without_overlap(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Return a single database's spec without the settings that start its next task beside the old one."""
-    is_start_first = UpdateOrder.START_FIRST in (spec.update.order, spec.rollback.order)
-    if not (is_start_first or spec.release.has_canary) or not is_single_database(spec):
-        return spec
-    if awaits_finalization(view):  # COMPAT(0.10.0)
-        return spec
-    return replace(
-        spec,
-        update=replace(spec.update, order=UpdateOrder.STOP_FIRST),
-        rollback=replace(spec.rollback, order=UpdateOrder.STOP_FIRST),
-        release=replace(spec.release, canary_tasks=0, canary_ratio=0.0, canary_weight=0.0, promote_after_s=0.0),
-    )
+    return spec if awaits_finalization(view) else with_one_writer(spec)  # COMPAT(0.10.0)
 
 
 def overlap_notes(view: StoreView, spec: ServiceSpec) -> list[str]:
     """Return a note if `without_overlap` changes a spec."""
-    if without_overlap(view, spec) is spec:
-        return []
-    return [
-        f"{spec.name} is a database, so it is updated with stop-first and without a canary: two servers would corrupt "
-        "its files; if its data is disposable, set `x-swarmpy.volume_affinity: none` (--volume-affinity)"
-    ]
+    return [] if without_overlap(view, spec) is spec else [one_writer_note(spec)]
 
 
 def with_remote_database(view: StoreView, service: Service) -> Service:

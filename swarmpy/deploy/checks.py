@@ -18,6 +18,7 @@ from swarmpy.compose.warning_format import format_warnings
 from swarmpy.deploy.adopt_compose.adopted_specs import apply_adoption
 from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
+from swarmpy.deploy.databases import without_second_writers
 from swarmpy.deploy.directories import locate_directories
 from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.networks import refuse_new_protections
@@ -59,8 +60,7 @@ async def check_stack(
     volumes = await plan_project_volumes(client, request, existing)
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
     request = await locate_directories(listener, client, request, existing)
-    if not is_finalized:
-        request = without_node_preferences(request)
+    request = without_second_writers(listener, request) if is_finalized else without_node_preferences(request)
     if not request.is_protected:
         request = _without_protections(request)
     if not request.take_over:

@@ -16,12 +16,13 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.order import StackService
 from swarmpy.deploy.packing.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.deploy.packing.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
-from swarmpy.deploy.packing.project_volumes import is_for_init_scripts, looks_like_file
+from swarmpy.deploy.packing.project_volumes import is_for_init_scripts
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Mount, ServiceSpec
+from swarmpy.model.storage.engines import DATABASE_SUFFIXES
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
 from swarmpy.util.units import human_bytes
 
@@ -112,7 +113,7 @@ class UploadBuilder:
             return f"{problem}\n    The service now mounts {old.mount.source} there: to keep that data, {edit}"
         if is_for_init_scripts(bind) and not source.exists():
             return problem
-        if source.is_file() or (not source.exists() and looks_like_file(bind)):
+        if source.is_file() or (not source.exists() and source.name.endswith(DATABASE_SUFFIXES)):
             directory = f"/var/lib/{volume}"
             fix = (
                 f"{volume_edit(bind, volume, directory)}, and have the service use {directory}/{printable(source.name)}"

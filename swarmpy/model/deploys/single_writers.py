@@ -1,12 +1,14 @@
-"""Recognition of a well-known database that must have only one writer. Pure."""
+"""Well-known databases that must have only one writer; see `manager/volumes/single_writers.py`. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
+from msgspec.structs import replace
+
 from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import ModeKind
+from swarmpy.model.states import ModeKind, UpdateOrder
 from swarmpy.model.storage.engines import database_mounts
 from swarmpy.model.storage.mounts import is_on_one_node, is_single_replica, local_mounts, normalize_source
 from swarmpy.model.workload.update_defaults import is_database
@@ -27,4 +29,24 @@ def has_remote_database(spec: ServiceSpec, remote: Collection[str] = ()) -> bool
     mounts, local = database_mounts(spec, with_remote=True) if is_single_database(spec) else [], local_mounts(spec.task)
     return bool(mounts) and all(
         normalize_source(mount.source) in remote if mount in local else not is_on_one_node(mount) for mount in mounts
+    )
+
+
+def with_one_writer(spec: ServiceSpec) -> ServiceSpec:
+    """Return a single database's spec with stop-first and without a canary; the same object if nothing changes."""
+    is_start_first = UpdateOrder.START_FIRST in (spec.update.order, spec.rollback.order)
+    if not (is_start_first or spec.release.has_canary) or not is_single_database(spec):
+        return spec
+    return replace(
+        spec,
+        update=replace(spec.update, order=UpdateOrder.STOP_FIRST),
+        rollback=replace(spec.rollback, order=UpdateOrder.STOP_FIRST),
+        release=replace(spec.release, canary_tasks=0, canary_ratio=0.0, canary_weight=0.0, promote_after_s=0.0),
+    )
+
+
+def one_writer_note(spec: ServiceSpec) -> str:
+    return (
+        f"{spec.name} is a database, so it is updated with stop-first and without a canary: two servers would corrupt "
+        "its files; if its data is disposable, set `x-swarmpy.volume_affinity: none` (--volume-affinity)"
     )

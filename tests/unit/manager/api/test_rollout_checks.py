@@ -12,6 +12,7 @@ from swarmpy.model.spec.service_spec import (
     EndpointSpec,
     Mount,
     NetworkAttachment,
+    Placement,
     PortSpec,
     ServiceMode,
     ServiceSpec,
@@ -78,7 +79,7 @@ def test_a_network_may_be_added_or_removed(networks):
 )
 def test_a_risk_to_a_volume_is_reported_when_it_arises(policy, driver, replicas, words):
     mount = Mount(type=MountType.VOLUME, source="data", target="/data", driver=driver)
-    task = TaskSpec(container=ContainerSpec(mounts=(mount,)))
+    task = TaskSpec(container=ContainerSpec(mounts=(mount,)), placement=Placement(max_replicas=1))
     spec = ServiceSpec(name="db", task=task, mode=ServiceMode(replicas=replicas), release=policy)
     (warning,) = update_warnings(None, spec)
     assert words in warning

@@ -60,11 +60,12 @@ def only_claim(swarm):
         (Defaults.SAFE, {"volume_affinity": VolumeAffinity.PREFER}, False),
         (Defaults.SAFE, {"volume_affinity": VolumeAffinity.NONE}, False),
         (Defaults.SAFE, {"source": "/srv/db"}, False),
-        (Defaults.SAFE, {"replicas": 2}, False),
+        (Defaults.SAFE, {"replicas": 2}, True),
+        (Defaults.SAFE, {"replicas": 2, "max_replicas": 1}, False),
         (Defaults.DOCKER, {}, True),
     ],
 )
-async def test_by_default_only_a_single_replica_waits_for_its_node(defaults, fields, waits, change):
+async def test_by_default_only_replicas_with_the_only_copy_wait_for_their_node(defaults, fields, waits, change):
     async with three_nodes(defaults=defaults) as swarm:
         await swarm.deploy(database(**fields))
         await swarm.set_node("a", **change)
@@ -74,10 +75,12 @@ async def test_by_default_only_a_single_replica_waits_for_its_node(defaults, fie
         assert bool(elsewhere) != waits
 
 
-async def test_autoscaled_service_at_one_replica_fails_over():
+async def test_autoscaled_service_that_asks_to_spread_fails_over_at_one_replica():
     async with three_nodes(defaults=Defaults.SAFE) as swarm:
         await swarm.deploy(
-            replace(database(), autoscaling=AutoscalingPolicy(min_replicas=1, max_replicas=3, connections=50))
+            replace(
+                database(max_replicas=1), autoscaling=AutoscalingPolicy(min_replicas=1, max_replicas=3, connections=50)
+            )
         )
         await swarm.set_node("a", state=NodeState.DOWN)
         assert swarm.newest().node_id == "b"
@@ -189,7 +192,10 @@ async def test_reader_waits_with_the_writer_whose_data_is_missing():
         assert required_copies(view, task, view.get(SERVICE_VERSIONS, task.service_version_id)) == {"db": DATA}
 
 
-@pytest.mark.parametrize(("fields", "expected"), [({}, ("db",)), ({"replicas": 2}, ()), ({"source": "/srv"}, ())])
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [({}, ("db",)), ({"replicas": 2}, ("db",)), ({"replicas": 2, "max_replicas": 1}, ()), ({"source": "/srv"}, ())],
+)
 async def test_prune_skips_the_volumes_that_a_service_waits_for(fields, expected):
     async with three_nodes(defaults=Defaults.SAFE) as swarm:
         await swarm.deploy(database(**fields))

@@ -11,6 +11,7 @@ from swarmpy.manager.alerts.policy import ALERT_AFTER_S
 from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, spec_warnings
+from swarmpy.model import features
 from swarmpy.model.states import Availability, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
 from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, three_nodes
@@ -104,9 +105,11 @@ async def test_a_paused_node_matters_only_to_an_update_that_replaces_the_task():
         ({"volume_affinity": VolumeAffinity.NONE}, False),
     ],
 )
-async def test_replicas_that_share_a_local_volume_get_a_warning(fields, warns):
-    async with three_nodes() as swarm:
+async def test_replicas_that_share_a_local_volume_get_a_warning_until_the_upgrade_is_finalized(fields, warns):
+    async with three_nodes(features.LAST_LEVEL) as swarm:
         assert bool(spec_warnings(swarm.store.view(), database(replicas=2, **fields), None)) is warns
+        await swarm.finalize()
+        assert not spec_warnings(swarm.store.view(), database(replicas=2, **fields), None)
 
 
 @pytest.mark.parametrize(("fields", "expected"), [(PREFER, MOVES), ({}, WAITS), (REQUIRE, WAITS)])

@@ -11,9 +11,15 @@ from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model import features
 from swarmpy.model.networking.endpoints import PublishMode
-from swarmpy.model.placement.shared_volumes import LOCAL_PATHS_LABEL, START_NODES_LABEL, gathering_mounts
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    START_NODES_LABEL,
+    gathering_mounts,
+    shared_database_problem,
+)
 from swarmpy.model.spec.service_spec import EndpointSpec, Mount, PortSpec
 from swarmpy.model.states import Defaults, MountType, NodeState, UpdateOrder, VolumeAffinity
+from swarmpy.model.workload.service import Service
 from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_directories import LOCAL, REMOTE, abandon, member, reporting_swarm
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, where
@@ -201,3 +207,19 @@ async def test_a_local_database_with_dumps_on_a_file_server_needs_no_confirmatio
     async with three_nodes() as swarm:
         await swarm.deploy(with_mounts(spec, dumps, *spec.task.container.mounts))
         assert not swarm.store.view().get(SERVICES, "db").at_most_one
+
+
+@pytest.mark.parametrize(
+    ("before", "spec", "path", "fails"),
+    [
+        (None, web(), "/data/notes.db", True),
+        (web(replicas=1), web(), "/data/notes.db", True),
+        (web(replicas=2), web(), "/data/notes.db", False),
+        (None, web(), "/database/notes.db", False),
+        (None, web(replicas=1), "/data/notes.db", False),
+        (None, web(volume_affinity=VolumeAffinity.NONE), "/data/notes.db", False),
+    ],
+)
+def test_only_a_change_that_makes_replicas_share_a_database_fails(before, spec, path, fails):
+    problem = shared_database_problem(Service(id="web", spec=spec, previous_spec=before), path)
+    assert ("`uploads-{{.Task.Slot}}`" in problem) == fails

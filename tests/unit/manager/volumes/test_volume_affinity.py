@@ -22,7 +22,7 @@ from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, start_on
 @pytest.mark.parametrize("source", ["db", PER_SLOT, "db-{{.Node.Hostname}}", "/srv/db"])
 async def test_updates_and_restarts_keep_each_slot_on_its_node(source, order):
     async with three_nodes() as swarm:
-        spec = partial(database, source, replicas=2, order=order, memory=60)
+        spec = partial(database, source, replicas=2, order=order, memory=60, max_replicas=2)
         await swarm.deploy(spec())
         for number in range(2, 5):
             await swarm.deploy(spec(image=f"db:{number}"))

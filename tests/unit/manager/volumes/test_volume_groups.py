@@ -107,7 +107,7 @@ async def test_these_mounts_tie_no_services_together(volume, fields):
 
 async def test_a_global_service_is_no_member():
     async with safe_swarm() as swarm:
-        await deploy_all(swarm, replace(nginx(), mode=ServiceMode(kind=ModeKind.GLOBAL)), app(replicas=2))
+        await deploy_all(swarm, replace(nginx(), mode=ServiceMode(kind=ModeKind.GLOBAL)), app(replicas=2, **PREFER))
         assert where(swarm, "nginx", "app") == ["abc", "ab"]
 
 
@@ -130,7 +130,7 @@ async def test_a_deployer_cannot_join_another_stack_by_naming_its_volume():
 @pytest.mark.parametrize(("start_nodes", "expected"), [("", "aaa"), ("b,c", "bbb"), ("gone", "aaa"), (None, "abc")])
 async def test_the_label_of_a_deploy_places_the_first_member_for_those_to_come(start_nodes, expected):
     async with safe_swarm() as swarm:
-        await swarm.deploy(app(replicas=3, start_nodes=start_nodes))
+        await swarm.deploy(app(replicas=3, start_nodes=start_nodes, **PREFER))
         assert where(swarm, "app") == [expected]
 
 
@@ -374,7 +374,8 @@ async def test_first_task_goes_to_a_volume_that_was_created_beforehand(specs, is
     ("fields", "nodes"),
     [
         ({"constraints": ("node.id==b",)}, "b"),
-        ({"replicas": 3}, "abc"),
+        ({"replicas": 3}, "ccc"),
+        ({"replicas": 3, "max_replicas": 3}, "abc"),
         ({"volume_affinity": VolumeAffinity.NONE}, "a"),
     ],
 )

@@ -179,7 +179,9 @@ def test_a_project_that_the_file_does_not_describe_is_refused(other, error):
 
 def test_a_database_in_a_container_is_named_and_copied_once_the_file_has_a_volume_there():
     old = container(own_data=("/app/notes.db",))
-    assert "/app/notes.db among its own files" in plan("{db: {image: postgres}}", old).warnings[0]
+    assert "/app/notes.db among its own files" in plan("{db: {image: postgres}}", old).errors[0]
+    disposable = plan("{db: {image: postgres, x-swarmpy: {volume_affinity: prefer}}}", old)
+    assert not disposable.errors and "NOT copied" in disposable.warnings[0]
     found = plan("{db: {image: postgres, volumes: [app:/app]}}\nvolumes: {app:}", old)
     assert (found.copies["blog_app"].container_id, found.warnings) == ("db", [])
 

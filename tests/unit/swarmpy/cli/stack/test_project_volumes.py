@@ -82,7 +82,7 @@ async def shop(tmp_path, monkeypatch):
 async def test_a_missing_or_empty_directory_becomes_a_shared_volume(shop, files):
     write_files(shop.root, files)
     shop.write("./data:/d", others="  reader: {image: reader, volumes: ['${PWD}/data/:/r:ro']}")
-    note = f"./data becomes a volume, which starts empty; to fill it later, run `swarmpy volume import {DATA} "
+    note = f"./data becomes an empty volume ({DATA}); "
     assert note in await shop.run(PLAN, status=2)
     assert note in await shop.run(f"{DEPLOY} --strict reader")
     assert "./data" not in await shop.run()

@@ -153,7 +153,7 @@ async def test_a_service_outside_a_stack_keeps_its_image_volume_until_it_is_remo
     out = await shop.run(f"{UPDATE} --mount-add src=new,dst=/data db", status=1)
     assert f"use `--mount-add type=volume,src={first.source},dst=/data`" in out
     spec = replace(shop.service("db").spec, labels={STACK_LABEL: "shop"})
-    error = await expect_error(shop.api.admin.services.update(shop.service("db").id, shop.service("db").version, spec))
+    error = await expect_error(shop.api.admin.services.update(shop.service("db"), spec))
     assert "would lose its image volumes" in error.message
     await shop.run(f"{UPDATE} --mount-add type=volume,src={first.source},dst=/data db")
 
