@@ -279,7 +279,7 @@ class GrpcServers:
         upgrades_pb2_grpc.add_UpgradesServicer_to_server(UpgradesServicer(self.api_store, self.clock), server)
         operations_pb2_grpc.add_OperationsServicer_to_server(OperationsServicer(self.api_store, self.clock), server)
         common, destinations = (self.api_store, self.clock, self.random_bytes), Destinations(self._explain)
-        deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(*common), server)
+        deploys_pb2_grpc.add_DeploysServicer_to_server(DeploysServicer(*common, self.stats.reports), server)
         transfers = TransfersServicer(*common, destinations, self.dispatcher.claims.reported_copy)
         transfers_pb2_grpc.add_TransfersServicer_to_server(transfers, server)
         survey = partial(survey_through_tunnel, self.settings.state_dir)

@@ -272,7 +272,7 @@ class TaskRuntime:
                 if self.image_collector is not None:
                     group.create_task(self.image_collector.run())
                 if self.containers is not None:
-                    group.create_task(self.containers.unsaved_files.run(self.runner.started_tasks))
+                    group.create_task(self.containers.unsaved_files.run(self.runner))
                     group.create_task(delete_expired_volumes(self.containers.volume_catalog, self._clock))
                 if self.api is not None:
                     from swarmpy.worker.standalone.recovery import recover_execs_and_pauses, save_boot_marker
@@ -340,6 +340,7 @@ class TaskRuntime:
             is_kept=records.exists,
             keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
             starts=self._make_start_monitor(),
+            file_keeper=None if self.containers is None else self.containers.file_keeper,
             contact=ManagerContact(self._clock, self._node_env.state_dir / "run"),
         )
 

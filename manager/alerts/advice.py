@@ -20,7 +20,7 @@ from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.model.networking.route_status import CertificateStatus
 from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
+from swarmpy.model.states import Availability, KeptFiles, RestartCondition, TaskState, UpdateState, enum_name
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
 from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix
@@ -438,6 +438,9 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     else:
         fix = f"read `swarmpy service logs {name}`, and correct the program or its settings"
         fix += f"; {hint}" if (hint := shared_files_hint(service.spec)) else ""
+    if task.kept_files is KeptFiles.DATA:
+        restart = remedies.restart(name).quoted
+        fix = f"{fix}; each restart keeps the container's files: if they are the cause, {restart} discards them"
     return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
 
 

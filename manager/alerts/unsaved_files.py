@@ -5,20 +5,25 @@ from __future__ import annotations
 import posixpath
 import shlex
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from swarmpy.errors import precondition
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
+from swarmpy.manager.policy.kept_files import acknowledged_for_node
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import StatsReport
-from swarmpy.model.storage.unsaved_files import UnsavedDatabase, UnsavedFiles
+from swarmpy.model.storage.unsaved_files import MAX_RESCUED_BYTES, MAX_RESCUES, UnsavedDatabase, UnsavedFiles
 from swarmpy.model.workload.service import Service
+from swarmpy.util.units import human_bytes
 
 _MAX_PATHS_SHOWN: Final = 8
 _MAX_TASKS_SHOWN: Final = 6
+_MAX_VOLUMES_SHOWN: Final = 20
 _MAX_DATABASES: Final = 1000
 
 
@@ -38,9 +43,42 @@ def reported_by_service(view: StoreView, reports: Mapping[str, StatsReport]) -> 
 
 
 def unacknowledged_paths(service: Service, reported: Sequence[ReportedFiles]) -> list[str]:
-    return list(
-        dict.fromkeys(path for task in reported for path in task.files.unacknowledged(service.acknowledged_files))
-    )
+    return list(dict.fromkeys(path for task in reported for path in _pending_paths(service, task.files)))
+
+
+def _pending_paths(service: Service, files: UnsavedFiles) -> list[str]:
+    """Displaced files have no paths to acknowledge, since each of their rescues is acknowledged by itself."""
+    return [] if files.is_displaced else files.unacknowledged(service.acknowledged_files)
+
+
+def unacknowledged_rescues(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> list[ReportedFiles]:
+    """Return the rescues that their nodes must not delete."""
+    if cluster_level(view) < features.PROTECTIONS:  # COMPAT(0.10.0): their acknowledgement cannot be stored yet
+        return []
+    return [task for task in reported if task.files.volume and not _is_acknowledged(service, task.files)]
+
+
+def _is_acknowledged(service: Service, files: UnsavedFiles) -> bool:
+    return files.is_acknowledged or files.is_covered_by(acknowledged_for_node(service))
+
+
+def _describe_excess(rescues: Sequence[ReportedFiles]) -> str:
+    """Return how a service's unacknowledged rescues exceed their limit; empty if they do not."""
+    size_bytes = sum(task.files.size_bytes for task in rescues)
+    if size_bytes >= MAX_RESCUED_BYTES:
+        return f"its rescued files take {human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_RESCUED_BYTES)}"
+    return f"it has {len(rescues)} rescued volumes, and the limit is {MAX_RESCUES}" * (len(rescues) >= MAX_RESCUES)
+
+
+def check_rescue_limit(view: StoreView, reports: Mapping[str, StatsReport], services: Iterable[Service]) -> None:
+    """Raise FAILED_PRECONDITION if a service has so many unacknowledged rescues that it must not be deployed."""
+    reported = reported_by_service(view, reports)
+    for service in services:
+        if excess := _describe_excess(unacknowledged_rescues(view, service, reported.get(service.name.casefold(), ()))):
+            raise precondition(
+                f"service {service.name}: {excess}: save what you need, as `swarmpy alert issues` shows, and then have "
+                f"an operator run {remedies.acknowledge_files(service.name).quoted}"
+            )
 
 
 def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack: str) -> list[UnsavedDatabase]:
@@ -62,22 +100,30 @@ def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack
 
 def for_unsaved_files(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> IssueAdvice | None:
     """Return the advice for a service's unsaved files, or None if all are acknowledged."""
-    if not (paths := unacknowledged_paths(service, reported)):
+    rescues = unacknowledged_rescues(view, service, reported)
+    excess = _describe_excess(rescues)
+    named = [task for task in rescues if excess or task.files.is_displaced]
+    pending = [task for task in reported if task in named or _pending_paths(service, task.files)]
+    if not pending:
         return None
-    pending = [task for task in reported if task.files.unacknowledged(service.acknowledged_files)]
+    rescued_paths = (path for task in named for path in task.files.paths)
+    paths = list(dict.fromkeys([*unacknowledged_paths(service, reported), *rescued_paths]))
     shown = sorted(pending, key=lambda task: not task.files.volume)[:_MAX_TASKS_SHOWN]
     names = ", ".join(paths[:_MAX_PATHS_SHOWN]) + (" and more" if len(paths) > _MAX_PATHS_SHOWN else "")
-    cause = f"its tasks have written {names} outside any lasting volume, and each new task starts without that"
+    cause = f"its tasks have written {names} outside any lasting volume, and an update or a move leaves that behind"
     if stopped := sum(bool(task.files.volume) for task in pending):
         cause += f"; the files of {stopped} stopped task{'s' * (stopped > 1)} are kept"
+    if excess:
+        cause += f"; its deploys are refused, because {excess}"
     commands = ", ".join(f"`swarmpy {shlex.join(words)}`" for task in shown for words in _save_commands(view, task))
-    if len(pending) > len(shown):
-        commands += f" (and likewise for {len(pending) - len(shown)} more tasks)"
+    if others := [task for task in pending if task not in shown]:
+        volumes = ", ".join(task.files.volume for task in others[:_MAX_VOLUMES_SHOWN] if task.files.volume)
+        commands += f" (and likewise for {len(others)} more tasks{': ' * bool(volumes)}{volumes})"
     acknowledge = remedies.acknowledge_files(service.name)
     return IssueAdvice(
         cause,
         f"save the files with {commands}, and have the service write them to a named volume; then, or if they are not "
-        f"needed, an operator can run {acknowledge.quoted}, which deletes nothing",
+        f"needed, an operator can run {acknowledge.quoted}, after which old rescued volumes may be deleted",
         (acknowledge,),
     )
 

@@ -8,7 +8,7 @@ import msgspec
 
 from swarmpy.errors import precondition
 from swarmpy.manager.alerts.protection_changes import is_listed
-from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths
+from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths, unacknowledged_rescues
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -19,7 +19,7 @@ from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, p
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.states import TaskState
-from swarmpy.model.storage.unsaved_files import MAX_ACKNOWLEDGED
+from swarmpy.model.storage.unsaved_files import MAX_ACKNOWLEDGED, MAX_ACKNOWLEDGED_RESCUES
 from swarmpy.model.workload.first_start import half_initialized_tasks
 from swarmpy.model.workload.service import MemberOverride, Service
 from swarmpy.model.workload.task import Task
@@ -76,7 +76,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
 def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transaction) -> list[str]:
     """Record that the user accepts a service's abandoned or half-initialized data, and return descriptions of the data.
 
-    This covers as many volumes and directories as fit in the transaction, and the paths of the unsaved files in
+    This covers as many volumes and directories as fit in the transaction, and the unsaved files and rescues in
     the nodes' `reports`. If the issue `rules_changed` lists the service, only that is acknowledged, so that the issue's
     remedy cannot give up data.
 
@@ -88,16 +88,20 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
         tx.update(SERVICES, msgspec.structs.replace(service, has_acknowledged_protections=True))
         return ["its new behavior since the upgrade"]
     claims = data_left_behind(tx, service.name)[: MAX_CHANGES // 2]  # the audit log needs rows too
-    paths = unacknowledged_paths(service, reported_by_service(tx, reports).get(service.name.casefold(), ()))
+    reported = reported_by_service(tx, reports).get(service.name.casefold(), ())
+    paths = unacknowledged_paths(service, reported)[:MAX_ACKNOWLEDGED]
+    rescues = [task.files for task in unacknowledged_rescues(tx, service, reported)][:MAX_ACKNOWLEDGED_RESCUES]
     accepted = _accept_half_initialized(tx, service)
-    if not claims and not paths and not accepted:
+    if not claims and not paths and not rescues and not accepted:
         raise precondition(f"service {service.name} has left no data behind: there is nothing to acknowledge")
     for claim in claims:
         transitions.acknowledge(tx, claim)
-    if paths := paths[:MAX_ACKNOWLEDGED]:
-        acknowledged = (*service.acknowledged_files, *paths)[-MAX_ACKNOWLEDGED:]
-        tx.update(SERVICES, msgspec.structs.replace(service, acknowledged_files=acknowledged))
-    return [*dict.fromkeys(claim.location for claim in claims), *paths, *accepted]
+    if paths or rescues:
+        all_paths = (*service.acknowledged_files, *paths)[-MAX_ACKNOWLEDGED:]
+        ids = (*service.acknowledged_rescues, *(files.rescue_id for files in rescues))[-MAX_ACKNOWLEDGED_RESCUES:]
+        tx.update(SERVICES, msgspec.structs.replace(service, acknowledged_files=all_paths, acknowledged_rescues=ids))
+    volumes = (f"the rescued volume {files.volume}" for files in rescues)
+    return [*dict.fromkeys(claim.location for claim in claims), *paths, *volumes, *accepted]
 
 
 def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Callable, Mapping
 from typing import Any, Final
 
 from swarmpy.api.v1 import deploys_pb2 as pb
@@ -11,6 +12,7 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
+from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.deploys.ordering import REMOVED_MESSAGE, begin_deploy, end_deploy, find_deploy, is_stack_empty
 from swarmpy.manager.deploys.results import with_result
@@ -18,7 +20,7 @@ from swarmpy.manager.deploys.staging import commit_deploy, stage_services
 from swarmpy.manager.deploys.steps import with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, STACK_DEPLOYS
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.access.users import Role
@@ -31,6 +33,7 @@ from swarmpy.model.deploys.deploy_run import (
     StackObject,
 )
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, DeployTicket, StackDeploy
+from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.workload.service import SourceRevision
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.rpc.convert import fill, from_proto
@@ -48,8 +51,14 @@ result that is computed from the services' state does not change the row."""
 
 
 class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
-    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
-        self._store, self._clock, self._random_bytes = store, clock, random_bytes
+    def __init__(
+        self,
+        store: ApiStore,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        reports: Callable[[], Mapping[str, StatsReport]] = dict,
+    ) -> None:
+        self._store, self._clock, self._random_bytes, self._reports = store, clock, random_bytes, reports
 
     async def GetDeployTicket(self, request: pb.GetDeployTicketRequest, context: Any) -> pb.GetDeployTicketResponse:
         ticket = pb.DeployTicket(revision=self._store.revision, issued_at=self._clock.now())
@@ -95,6 +104,8 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
                 raise invalid(
                     "this deploy was started on another swarm, or before this swarm was restored: deploy again"
                 )
+            services = tx.find(SERVICES, "stack", request.stack)
+            check_rescue_limit(tx, self._reports(), (row for row in services if row.name in request.services))
             return begin_deploy(tx, deploy)
 
         response = pb.BeginDeployResponse()

@@ -106,7 +106,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._store, self._clock, self._reports = store, clock, reports
         self._broker = broker
         self._join_addr = join_addr
-        self._services = ServicesApi(store, clock, random_bytes)
+        self._services = ServicesApi(store, clock, random_bytes, reports)
         self._paths = PathLocator(find_paths, store)
         self._rollbacks = RollbacksApi(store, clock)
         self._nodes = NodesApi(store, clock, demotion_blocker)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from functools import partial
 
 import msgspec
@@ -11,6 +11,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import precondition
 from swarmpy.manager.access.admission import confine_spec
 from swarmpy.manager.access.visibility import unfiltered
+from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
 from swarmpy.manager.api.backup_checks import unsaved_update_warnings
 from swarmpy.manager.api.credentials import (
     stored_credentials,
@@ -44,6 +45,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transitions import give_up_missing_data
+from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.failures import count_restarts
@@ -57,7 +59,10 @@ from swarmpy.util.ids import RandomBytes, new_id
 class ServicesApi:
     """Creates, reads, updates and removes services."""
 
-    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(
+        self, store: ApiStore, clock: Clock, random_bytes: RandomBytes, reports: Callable[[], Mapping[str, StatsReport]]
+    ) -> None:
+        self._reports = reports
         self._store = store
         self._clock = clock
         self._random_bytes = random_bytes
@@ -140,6 +145,8 @@ class ServicesApi:
             options = WriteOptions(auth, deploy_id, take_routes, source, baseline, empty_directories)
             unsaved = unsaved_update_warnings(tx, service, spec)
             updated, warnings[:] = update_service(tx, service, spec, options, now_s)
+            if updated.spec_version != service.spec_version:
+                check_rescue_limit(tx, self._reports(), [service])
             warnings.extend(unsaved)
             return updated
 

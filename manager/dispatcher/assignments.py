@@ -23,6 +23,7 @@ from swarmpy.manager.policy.check_context import check_context
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.policy.health import health_policy
+from swarmpy.manager.policy.kept_files import acknowledged_for_node, file_fate
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
@@ -43,7 +44,7 @@ from swarmpy.model.workload.hook import is_hook_job
 from swarmpy.model.workload.local_restart import LocalRestartPolicy, local_restart_policy
 from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.model.workload.run_once import may_run_once
-from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import fill, to_proto
 
@@ -259,6 +260,8 @@ class AssignmentTracker:
             # Set this even for a task without mounts, since the volumes that its image declares may not be known yet.
             assigned.first_start_s = _first_start_s(view, task)
         service = view.get(SERVICES, task.service_id)
+        if service is not None:
+            _fill_file_rules(view, assigned, service, task)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, _shared_proto(restart)))
         if is_protected and service and task.occupies_node and (health := health_policy(view, service, task)):
@@ -328,6 +331,13 @@ def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:
     return replace(
         version, task=for_worker(version.task, has_slots=service is None or not service.spec.mode.kind.is_global)
     )
+
+
+def _fill_file_rules(view: StoreView, sent: pb.AssignedTask, service: Service, task: Task) -> None:
+    sent.file_fate = cast("types_pb2.FileFate.ValueType", file_fate(view, service, task))
+    sent.continues = task.continues
+    if task.is_wanted and task.state < TaskState.STARTING:  # a node's rescues grow only as it gets new tasks
+        sent.acknowledged.extend(acknowledged_for_node(service))
 
 
 def _first_start_s(view: StoreView, task: Task) -> float:

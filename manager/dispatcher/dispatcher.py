@@ -28,6 +28,7 @@ from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
 from swarmpy.manager.policy.halt import current_mark, halted_error, is_halted
 from swarmpy.manager.policy.health import tasks_with_new_health_policy
+from swarmpy.manager.policy.kept_files import tasks_with_new_file_fate
 from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.proxy_protocol import affects_excluded_sources
 from swarmpy.manager.policy.routes import ROUTE_TABLES, meets_route_constraints, serves_routes
@@ -413,7 +414,7 @@ class Dispatcher:
                 elif version_change.before is not None:
                     session.invalidate_version(version_change.id)
         finders = (tasks_to_resend, excused_tasks, tasks_with_new_restart_policy, tasks_with_new_health_policy)
-        for task in (task for find in finders for task in find(self.view, commit)):
+        for task in (task for find in (*finders, tasks_with_new_file_fate) for task in find(self.view, commit)):
             if task.node_id in self._sessions:
                 self._rate_limiter.mark_dirty(self._sessions[task.node_id], task.id, is_urgent=True)
         for network_change in commit.changes_to(NETWORKS):

@@ -13,6 +13,7 @@ from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, inherited_source
+from swarmpy.manager.policy.kept_files import find_continued, keeps_container_files, template_matcher
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.task_template import find_rollback_version
@@ -239,6 +240,7 @@ class _TaskCreator:
     def __init__(self, tx: Transaction, service: Service | None, now: float, new_id: Callable[[], str]) -> None:
         self._tx, self._service, self._now, self._new_id = tx, service, now, new_id
         self._states: dict[int, TaskState] = {}
+        self._matchers: dict[int, Callable[[int], bool]] = {}
 
     def create(self, action: StartTask) -> None:
         service, number = self._service, action.spec_version
@@ -247,6 +249,7 @@ class _TaskCreator:
             version = self._tx.get(SERVICE_VERSIONS, version_id(service.id, number))
             waits = version is None or awaits_allocation(service, version)
             self._states[number] = TaskState.NEW if waits else TaskState.PENDING
+            self._matchers[number] = template_matcher(self._tx, service.id, number)
         task = Task(
             id=self._new_id(),
             service_id=service.id,
@@ -265,6 +268,9 @@ class _TaskCreator:
             state=self._states[number],
             status_at=self._now,
         )
+        if action.after and keeps_container_files(self._tx, service):
+            continued = find_continued(self._tx.find(TASKS, "slot", task.slot_key), number, self._matchers[number])
+            task = msgspec.structs.replace(task, continues=continued)
         self._tx.create(TASKS, _with_history(self._tx, task) if action.after else task)
 
 
@@ -298,8 +304,11 @@ def _with_history(tx: Transaction, task: Task) -> Task:
 
 
 def _mark_stopped(tx: Transaction, task: Task, action: StopTask, now: float) -> Task:
-    node = tx.get(NODES, task.node_id) if task.is_wanted and task.desired_state is TaskState.READY else None
-    is_held_on_down_node = node is not None and node.is_down
+    node = tx.get(NODES, task.node_id) if task.is_wanted else None
+    is_on_down_node = node is not None and node.is_down
+    is_held_on_down_node = is_on_down_node and task.desired_state is TaskState.READY
+    if is_on_down_node and (service := tx.get(SERVICES, task.service_id)) and keeps_container_files(tx, service):
+        task = msgspec.structs.replace(task, is_left_behind=not is_held_on_down_node)
     task = msgspec.structs.replace(task, desired_state=action.desired, desired_reason=action.reason)
     if task.state > TaskState.PENDING and not is_held_on_down_node:
         return task

@@ -8,7 +8,7 @@ from swarmpy.manager.orchestrator.version_facts import VersionFacts
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import placement_affinity
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import KeptFiles, TaskState
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.model.workload.absence import SlotData
 from swarmpy.model.workload.service import Service
@@ -44,7 +44,10 @@ class DataFacts:
         reported = self._unsaved_files(task.node_id)
         if reported is None and task.state >= TaskState.STARTING:
             return True
-        unsaved = (files for files in reported or () if files.task_id == task.id)
+        unsaved = [files for files in reported or () if files.task_id == task.id]
+        # A new worker has yet to search its tasks, and a faulty node may fail to. The task's row remembers.
+        if task.kept_files is KeptFiles.DATA and not unsaved:
+            return True
         if any(files.unacknowledged(self._service.acknowledged_files) for files in unsaved):
             return True
         affinity = placement_affinity(self._view(), task)

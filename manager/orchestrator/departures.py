@@ -146,7 +146,7 @@ _NODE_FAULTY: Final = replace(  # it has no deadline either, because a task that
 _UNHEALTHY: Final = Departure(
     Urgency.NOW,
     applies=_is_replaced_as_unhealthy,
-    stops_first=_must_stop_out_of_turn,
+    stops_first=lambda context, task: bool(task.kept_files) or _must_stop_out_of_turn(context, task),
     reason=lambda _, task: task.not_ready_reason or "unhealthy",
     deadline=_unhealthy_deadline,
 )

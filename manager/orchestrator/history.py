@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
+from swarmpy.manager.policy.kept_files import is_awaited
 from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.tables import TASKS
@@ -75,6 +76,8 @@ def expired_tasks(tasks: Sequence[Task], service: Service, limit: int, get_node:
     # as part of the update when the update resumes.
     replaced = [task.id for task in rest if task.spec_version != service.spec_version]
     kept = replaced[-1:] if service.update_status.state in IN_PROGRESS else []
+    # A node deletes a task's container with its row, so the row must outlast the wait for the replica's next start.
+    kept += [task.id for task in old if task.kept_files and is_awaited(task, rest)]
     return removed + [task for task in old[: max(0, len(rest) - limit)] if task.id not in kept]
 
 

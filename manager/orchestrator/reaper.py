@@ -90,6 +90,8 @@ class TaskReaper:
                 self._slots.add((task.service_id, task.slot_id))  # this task may now be deletable
         elif before is None and self._store.view().count(TASKS, "slot", task.slot_key) > 1:
             self._slots.add((task.service_id, task.slot_id))  # a new task may push the oldest out of the history
+        elif before is not None and task.continues and task.pid != before.pid:
+            self._slots.add((task.service_id, task.slot_id))  # its predecessor's files are no longer awaited
 
     def _queue_version_cleanup(self, task: Task) -> None:
         """Queue a version cleanup if the deleted task belonged to an old version or to a removed service."""

@@ -86,7 +86,7 @@ def acknowledge_data(service: str) -> Remedy:
 
 
 def acknowledge_files(service: str) -> Remedy:
-    description = "accept that each task starts without these files"
+    description = "accept that an update or a move leaves these files behind"
     return Remedy(("service", "acknowledge", service), description, gives_up_data=True)
 
 

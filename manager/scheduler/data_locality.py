@@ -26,7 +26,7 @@ from swarmpy.model.placement.shared_volumes import (
     listed_in,
     shareable_mounts,
 )
-from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.states import KeptFiles, MountType, TaskState
 from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.workload.service import ServiceVersion
@@ -82,6 +82,32 @@ def place_near_data(
                 release = _way_out(view, requirements.version, task, affinity.binding[0], obstacle)
                 causes = obstacle.causes if obstacle else ()
                 waiting[_waiting_reason(affinity.binding[0], f"{obstacle or ''}; {release}", causes)].append(task.id)
+    return PlacementResult(chosen, waiting)
+
+
+def place_near_files(
+    view: StoreView, node_set: NodeSet, requirements: NodeRequirements, tasks: Iterable[Task]
+) -> PlacementResult:
+    """Assign each restart to the node that has its container's files. Omitted tasks may go anywhere.
+
+    A task waits only for a restart of that node's swarmpyd. Files from starts do not keep a new version from trying
+    another node.
+    """
+    nodes = _NodesWithPlannedTasks(view, node_set, requirements)
+    chosen: dict[str, str] = {}
+    waiting: defaultdict[PendingReason, list[str]] = defaultdict(list)
+    for task in tasks:
+        earlier = view.get(TASKS, task.continues) if task.continues and not task.pinned_to else None
+        if earlier is None or not earlier.kept_files or (earlier.is_wanted and not earlier.awaits_healthy_successor):
+            continue
+        if earlier.kept_files is KeptFiles.FROM_STARTS and earlier.node_id in requirements.failing_nodes:
+            continue
+        info = node_set.nodes.get(earlier.node_id)
+        if info is not None and _returns_shortly(info):
+            message = f"waits for node {info.node.name}, which has its container's files: its swarmpyd is restarting"
+            waiting[PendingReason(message, (Reason.WAITING_FOR_VOLUME,))].append(task.id)
+        elif nodes.try_to_assign(task, earlier.node_id) is None:
+            chosen[task.id] = earlier.node_id
     return PlacementResult(chosen, waiting)
 
 

@@ -21,6 +21,7 @@ from swarmpy.manager.scheduler.colocation import GroupPlacer
 from swarmpy.manager.scheduler.data_locality import (
     nodes_with_unclaimed_data,
     place_near_data,
+    place_near_files,
     predecessor_is_stopping,
     start_nodes,
     within_start_nodes,
@@ -361,8 +362,16 @@ class Scheduler:
         following = place_after_transfers(view, self._node_set, requirements, unbound, now_s)
         if following.nodes or following.waiting:
             others = self._take(requirements, others, following)
+        # A replica's volumes, and the services that it shares them with, come before its container's own files.
+        free = (task for task in others if sharers is None and not (affinities and affinities[task.id].claims))
+        staying = place_near_files(view, self._node_set, requirements, free)
+        if staying.nodes or staying.waiting:
+            others = self._take(requirements, others, staying)
         rest = self._choose_nodes(requirements, others, affinities, sharers) if others else PlacementResult({})
-        return PlacementResult({**following.nodes, **rest.nodes}, {**rest.waiting, **following.waiting, **held})
+        return PlacementResult(
+            {**following.nodes, **staying.nodes, **rest.nodes},
+            {**rest.waiting, **staying.waiting, **following.waiting, **held},
+        )
 
     def _choose_nodes(
         self,

@@ -41,6 +41,19 @@ def create_layer(layer: Path, files: int) -> None:
     (layer / "notes.db").write_text("data")
 
 
+class FixedTasks:
+    def __init__(self, tasks: list[Assignment]) -> None:
+        self._tasks = tasks
+
+    def all_tasks(self) -> list[Assignment]:
+        return self._tasks
+
+    tasks_with_files = all_tasks
+
+    async def report_data(self, task_id: str) -> None:
+        """Do nothing, as for a task that is already known to have data."""
+
+
 async def measure_loop(layers: dict[str, SearchRoot], duration_s: float) -> tuple[float, int]:
     """Return the share of a core that the loop has used, and in how many tasks it has found the database."""
 
@@ -51,7 +64,7 @@ async def measure_loop(layers: dict[str, SearchRoot], duration_s: float) -> tupl
     tasks = [Assignment(task_id, "s", 1, version, keeps_files=True) for task_id in layers]
     search, started_s = RunningTaskSearch(roots, SystemClock()), time.process_time()
     async with asyncio.TaskGroup() as group:
-        running = group.create_task(search.run(lambda: tasks))
+        running = group.create_task(search.run(FixedTasks(tasks)))
         await asyncio.sleep(duration_s)
         running.cancel()
     return (time.process_time() - started_s) / duration_s, len(search.found)

@@ -123,10 +123,10 @@ class KeptFiles(enum.IntEnum):
 class FileFate(enum.IntEnum):
     """What a node does with a container's own files once its task has stopped."""
 
-    NONE = 0  # the task is no replica, so only its databases are rescued
+    NONE = 0  # the task is a job, has done its work or was removed, so only its databases are rescued
     KEEP = 1  # they wait for the replica's next task
     RESCUE = 2  # the replica has left them behind; they are rescued if they include data
-    DISCARD = 3  # the replica was updated or removed, so only its databases are rescued
+    DISCARD = 3  # an update gives the replica fresh files, so only its databases are rescued
 
 
 class RestartCondition(enum.IntEnum):

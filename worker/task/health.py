@@ -66,6 +66,7 @@ class TaskHealth:
     smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
     awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
     smoke_test_failure: str = ""
+    is_checked: bool = False  # a check or a port shows when the task is ready
     has_checks: bool = False  # readiness depends on the task's own checks, not on its open ports
     port_check: HealthCheckConfig | None = None  # the port probe that starts once its own checks have passed
     monitors: tuple[asyncio.Task[None], ...] = ()

@@ -14,7 +14,7 @@ import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import CheckResult, HealthState
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import HealthAction, TaskState
 from swarmpy.model.workload.health_policy import admits_other_tasks, decide_unhealthy, recovery_time_s
 from swarmpy.reasons import Reason
 from swarmpy.util.clock import Clock
@@ -84,6 +84,7 @@ class HealthMonitor:
         health = tracked.health
         health.has_passed |= plan.health is None
         health.ready |= plan.readiness is None
+        health.is_checked = plan.health is not None or plan.readiness is not None
         test = None if tracked.status.ready else tracked.assignment.smoke_test
         health.smoke_test = (test, port) if test and (port := plan.tcp_port(test.port)) else None
         health.awaits_smoke_test = health.smoke_test is not None and not (plan.readiness and plan.readiness.inferred)
@@ -150,6 +151,8 @@ class HealthMonitor:
                     unattended_s=now_s - attended_s,
                     is_stranded=await self._is_stranded(tracked),
                 )
+                if decision.action is HealthAction.REPLACE and health.failure is None:
+                    await self._operations.report_kept_files(tracked)  # a successor that needs them must wait
                 self._on_unhealthy(tracked, HealthFailure(output or "the health check failed", decision))
             self._on_health_verdict(tracked, machine.verdict, output)
 

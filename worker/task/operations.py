@@ -17,7 +17,7 @@ import structlog
 from swarmpy.errors import Code, SwarmError, not_supported
 from swarmpy.model.networking.endpoints import HostPort, PortHistory, Transport
 from swarmpy.model.spec.service_spec import RestartPolicy
-from swarmpy.model.states import HealthAction, RestartCondition, Runtime, TaskState, enum_name
+from swarmpy.model.states import FileFate, HealthAction, KeptFiles, RestartCondition, Runtime, TaskState, enum_name
 from swarmpy.model.workload.local_restart import plan_local_restart
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
@@ -28,6 +28,7 @@ from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.protocol import Executor, MissingImageVolumesError, TaskExitResult
 from swarmpy.worker.health.smoke_test import follow_redirects, smoke_test_request, status_of
 from swarmpy.worker.task.error_boundary import error_boundary
+from swarmpy.worker.task.file_handover import FileHandover
 from swarmpy.worker.task.journal import Journal, PendingRestart
 from swarmpy.worker.task.named_resources import NamedResourceAllocator
 from swarmpy.worker.task.outcome import TaskOutcome, outcome_from_error, outcome_from_exit
@@ -69,6 +70,7 @@ class TaskOperations:
         on_local: Callable[[str, TaskStatus], None],
         on_service: ServiceListener,
         restart_obstacle: Callable[[TrackedTask], str],
+        files: FileHandover,
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
         wait_for_disk: WaitForDisk | None = None,
@@ -87,6 +89,7 @@ class TaskOperations:
         self._clock = clock
         self._on_local = on_local
         self._on_service = on_service
+        self._files = files
         self._keep_log = keep_log
         self._starts = starts
         self._wait_for_disk = wait_for_disk
@@ -263,11 +266,12 @@ class TaskOperations:
             await self._starts.before_prepare(tracked)
             if tracked.is_withdrawn:
                 return
-        tracked.assignment = assignment = self.resources.allocate(tracked.assignment)
+        tracked.assignment = self.resources.allocate(tracked.assignment)
+        wanted, assignment = self._files.for_preparation(tracked), tracked.assignment
         tracked.preparation = scope = asyncio.timeout(None)
         try:
             async with scope:
-                ports = await executor.prepare(assignment, tracked.status.host_ports)
+                ports = await executor.prepare(wanted, tracked.status.host_ports)
         except MissingImageVolumesError as error:
             if tracked.assignment is assignment:  # a newer assignment may already have the volumes' names
                 self._await_image_volumes(tracked, error)
@@ -338,9 +342,11 @@ class TaskOperations:
         executor = self.required_executor(tracked)
         if tracked.restart.phase is RestartPhase.RESETTING:
             await executor.reset(tracked.assignment)
+            await self._files.clear(tracked.assignment)
             tracked.restart.phase, tracked.process, tracked.ended = RestartPhase.STARTING, Process.ABSENT, None
         if self._starts is not None and await self._starts.before_start(tracked):
             self.publish(tracked, half_initialized=tracked.first_start.half_initialized)
+        self.publish(tracked, save=False, kept_files=await self._files.before_start(tracked))
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         if tracked.restart.request is UserRequest.RESTART:  # requested during this start, which satisfies it
@@ -420,6 +426,16 @@ class TaskOperations:
             return False
         return await self._send_signal(tracked, 0) and tracked.process is not Process.EXITED
 
+    async def report_kept_files(self, tracked: TrackedTask, *, at_least: KeptFiles = KeptFiles.FROM_STARTS) -> None:
+        """Search a running task's container, and report its files if they are `at_least` of that kind."""
+        try:
+            kept = await self._files.search(tracked)
+        except SwarmError as error:
+            _log.warning("task_files_not_searched", task=tracked.id, error=error.message)
+            return
+        if kept >= at_least and kept > tracked.status.kept_files and tracked.process is Process.RUNNING:
+            self.publish(tracked, kept_files=kept)
+
     async def _finish(self, tracked: TrackedTask) -> None:
         if tracked.restart.pending is not None:
             self._set_final_state(tracked, tracked.restart.pending.outcome)
@@ -427,6 +443,7 @@ class TaskOperations:
         if await self._has_unreported_process(tracked):
             tracked.process = Process.RUNNING  # stop it before its replacement is allowed to start
             return
+        kept_files = await self._files.after_exit(tracked)
         task = tracked.assignment.version.task
         in_own_directory = task.runtime is Runtime.PROCESS and not task.container.workdir
         outcome = outcome_from_exit(
@@ -448,6 +465,7 @@ class TaskOperations:
         if self._starts is not None:
             has_finished = outcome.state is TaskState.COMPLETE and tracked.restart.request is UserRequest.NONE
             await self._starts.after_exit(tracked, has_finished=has_finished)
+        tracked.status = msgspec.structs.replace(tracked.status, kept_files=kept_files)  # reported with the exit
         if (pending := self._plan_restart(tracked, outcome)) is None:
             self._set_final_state(tracked, outcome)
         else:
@@ -585,11 +603,12 @@ class TaskOperations:
         elif tracked.unsaved and not tracked.removed:
             self._journal.save(tracked.to_record())
             tracked.unsaved = False
-        executor = self.executor(tracked)
+        executor, task = self.executor(tracked), await self._files.for_release(tracked)
         if executor is not None:
-            await executor.release(tracked.assignment, tracked.status.host_ports if tracked.has_ports else ())
+            has_ports = tracked.has_ports and not tracked.released  # a task that held its files is released twice
+            await executor.release(task, tracked.status.host_ports if has_ports else ())
         self.resources.release(tracked.id)
-        tracked.released = True
+        tracked.released, tracked.holds_files = True, task.file_fate is FileFate.KEEP
         if tracked.unsaved and not tracked.removed:
             self.save(tracked)
 

@@ -17,7 +17,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import HealthState
-from swarmpy.model.states import Runtime, TaskState
+from swarmpy.model.states import KeptFiles, Runtime, TaskState
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
@@ -28,6 +28,7 @@ from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.executor.protocol import Executor, ExistingTaskProcess, TaskExitResult
 from swarmpy.worker.task.draining import ConnectionDrainTracker, CountConnections, no_connections
 from swarmpy.worker.task.error_boundary import error_boundary
+from swarmpy.worker.task.file_handover import FileHandover
 from swarmpy.worker.task.health import HealthLog
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
@@ -40,6 +41,7 @@ from swarmpy.worker.task.state import NEVER, Process, TaskOperationKind, TaskSte
 from swarmpy.worker.task.tracked_task import AssignmentsView, TrackedTask, UserRequest, recover_task
 
 if TYPE_CHECKING:
+    from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
     from swarmpy.worker.task.start_monitor import StartMonitor
 
 RETRY_BASE_S: Final = 0.1
@@ -83,6 +85,7 @@ class TaskRunner:
         starts: StartMonitor | None = None,
         contact: ManagerContact | None = None,
         wait_for_disk: WaitForDisk | None = None,
+        file_keeper: ContainerFileKeeper | None = None,
     ) -> None:
         """
         Args:
@@ -96,7 +99,7 @@ class TaskRunner:
             events: receives status changes of service tasks, and health changes of all tasks.
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
-            starts: observes the start of service containers; None on a node without containers.
+            starts, file_keeper: observe service containers' starts, and keep their files; None without containers.
             contact: tracks the contact with the managers. The default has no state from earlier workers.
             wait_for_disk: see `TaskOperations`.
         """
@@ -118,7 +121,8 @@ class TaskRunner:
         self._down_tasks = frozenset[str](), frozenset[str]()
         self._down_listener: Callable[[frozenset[str], frozenset[str]], None] | None = None
         self.recovered, self.has_tasks = asyncio.Event(), asyncio.Event()
-        callbacks = self._notify_local, self._notify_service, self._restart_obstacle
+        self._files = FileHandover(file_keeper, self._tasks.get, clock)
+        callbacks = self._notify_local, self._notify_service, self._restart_obstacle, self._files
         self._operations = TaskOperations(
             executors, journal, self.reports, clock, *callbacks, keep_log, starts, wait_for_disk
         )
@@ -370,11 +374,21 @@ class TaskRunner:
 
     def _watch(self, tracked: TrackedTask) -> None:
         self.health_monitor.watch(tracked)
+        self._record_start_end(tracked, None)
         if tracked.restart.is_in_progress and tracked.status.state is TaskState.RUNNING:
             self._operations.publish_running(tracked)
         if self._starts is not None and self._group is not None:
             self._group.create_task(self._starts.watch(tracked, self._operations.publish))
             self._group.create_task(self._starts.databases.watch(tracked, self._operations.publish))
+
+    def _record_start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> None:
+        if self._group is not None and (at := self._files.start_end(tracked, before)):
+            self._group.create_task(self._files.record_start_end(tracked.assignment, at))
+
+    async def report_data(self, task_id: str) -> None:
+        """Search a running task's container, and report it in the task's status if it has data."""
+        if (tracked := self._tasks.get(task_id)) is not None and tracked.process is Process.RUNNING:
+            await self._operations.report_kept_files(tracked, at_least=KeptFiles.DATA)
 
     def record_interruption(self, task_id: str, *, restarts: bool = False) -> None:
         """Record that a user is about to stop a service's container, so that its exit is not taken for a success.
@@ -465,6 +479,10 @@ class TaskRunner:
             if tracked.status.state >= TaskState.STARTING and not tracked.status.state.is_stopped
         ]
 
+    def tasks_with_files(self) -> list[Assignment]:
+        """Return the started tasks, and the stopped ones whose containers' files wait for their successors."""
+        return [*self.started_tasks(), *(tracked.assignment for tracked in self._tasks.values() if tracked.holds_files)]
+
     def record_eviction(self, task_id: str, eviction: Eviction) -> None:
         """Record why a task is about to be killed, for its final status."""
         if tracked := self._tasks.get(task_id):
@@ -507,6 +525,8 @@ class TaskRunner:
             listener.on_task_released(task_id)
 
     def _notify_service(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
+        if after is not None and (tracked := self._tasks.get(task.id)) is not None:
+            self._record_start_end(tracked, before)
         if self.contact.is_lost:
             self._announce_down_tasks()
         if self._events is not None:
@@ -555,9 +575,11 @@ class TaskRunner:
         """Return whether the task has writable mounts and an earlier task of its slot is still stopping on this node.
 
         The managers normally start a task only after its predecessor has stopped. They do not wait if they gave up on
-        the predecessor because this node was down.
+        the predecessor because this node was down. A task also waits for its predecessor's files.
         """
         task = tracked.assignment
+        if self._files.must_wait(tracked):
+            return True
         if task.local or tracked.status.state is not TaskState.READY or not writable_mounts(task.version.task):
             return False
         return any(
@@ -596,6 +618,9 @@ class TaskRunner:
             self._watch(tracked)
         elif operation is TaskOperationKind.RELEASE and tracked.assignment.local:
             self._notify_released(tracked.id)
+        elif operation is TaskOperationKind.RELEASE and tracked.holds_files:
+            for heir in [other for other in self._tasks.values() if other.assignment.continues == tracked.id]:
+                self._poke(heir)
         elif operation is TaskOperationKind.REMOVE:
             self._tasks.pop(tracked.id, None)
             if not self._tasks:

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 import msgspec
 
 from swarmpy.model import old_formats
-from swarmpy.model.states import Runtime, TaskState, enum_name
+from swarmpy.model.states import FileFate, Runtime, TaskState, enum_name
 from swarmpy.model.workload.health_policy import HealthDecision
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
@@ -93,6 +93,7 @@ class TrackedTask:
     withdrawn_s: float | None = None
     removed: bool = False  # no longer assigned; deleted once it has stopped
     released: bool = False  # stopped, and its node resources have been freed
+    holds_files: bool = False  # it was released, but its container's files wait for the next task
     has_ports: bool = True  # if False, the host ports in its status may belong to another task
     acknowledged: bool = False  # the manager has stored its status
     was_discoverable: bool = False  # clients could find the task, so it may have connections
@@ -115,6 +116,12 @@ class TrackedTask:
     def is_withdrawn(self) -> bool:
         """Whether the task was removed or its desired state requires it to stop."""
         return self.removed or self.assignment.must_stop
+
+    @property
+    def file_fate(self) -> FileFate:
+        """The fate of the container's files. No task can take those of a task that the managers have deleted."""
+        fate = self.assignment.file_fate
+        return FileFate.RESCUE if self.removed and fate is FileFate.KEEP else fate
 
     @property
     def has_had_process(self) -> bool:
@@ -176,7 +183,7 @@ class TrackedTask:
             process=self.process,
             removed=self.removed,
             acknowledged=self.acknowledged,
-            released=self.released,
+            released=self.released and (not self.holds_files or self.file_fate is FileFate.KEEP),
             healthy=self.health.has_passed,
             failing=bool(self.stop.failure),
             drained=drained,

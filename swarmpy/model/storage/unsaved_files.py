@@ -14,6 +14,11 @@ MAX_REPORTED: Final = 200
 """The maximum number of tasks whose unsaved files a node reports."""
 MAX_ACKNOWLEDGED: Final = 100
 """The maximum number of paths per service at which a user has accepted that files are not saved in a volume."""
+MAX_RESCUED_BYTES: Final = 1 << 30
+MAX_RESCUES: Final = 100
+"""A service's deploys are refused once its unacknowledged rescues reach this number, or `MAX_RESCUED_BYTES`."""
+MAX_ACKNOWLEDGED_RESCUES: Final = 400
+"""The maximum number of acknowledgements of rescues that a service's row holds. A node records those that it gets."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=255, pattern=r"^[^\x00-\x1f\x7f-\x9f]*\Z")]
 _Path = Annotated[str, msgspec.Meta(max_length=MAX_PATH_LENGTH, pattern=r"^/[^\x00-\x1f\x7f-\x9f]*\Z")]
@@ -28,8 +33,12 @@ class UnsavedFiles(Model, frozen=True):
     Attributes:
         service: the service's name, which, unlike its id, survives a removal and a new deploy.
         databases: the database files, wherever they are.
-        changed: the other files that were written inside uploaded directories.
+        changed: the other files that count as data.
         volume: where the node keeps the files; empty while the task is running.
+        size_bytes: the size of the files in `volume`.
+        is_displaced: no update has asked for fresh files. The replica has moved, or a project's file has taken a
+            file's place. Such a rescue is an issue even if its paths are acknowledged.
+        is_acknowledged: the node has recorded that it may delete `volume`.
     """
 
     service: _Text
@@ -37,6 +46,14 @@ class UnsavedFiles(Model, frozen=True):
     databases: _Paths = ()
     changed: _Paths = ()
     volume: _Text = ""
+    size_bytes: Annotated[int, msgspec.Meta(ge=0)] = 0
+    is_displaced: bool = False
+    is_acknowledged: bool = False
+
+    @property
+    def rescue_id(self) -> str:
+        """The part of `volume` that identifies it within the service."""
+        return self.volume.rpartition("_rescued-")[2]
 
     @property
     def paths(self) -> tuple[str, ...]:
@@ -46,6 +63,10 @@ class UnsavedFiles(Model, frozen=True):
     def directory(self) -> str:
         """The innermost directory that has all the files. It is the root of `volume`."""
         return posixpath.commonpath([posixpath.dirname(path) for path in self.paths])
+
+    def is_covered_by(self, acknowledged: Collection[str]) -> bool:
+        """Return whether a list of rescue IDs and paths has this rescue, or all of its paths."""
+        return self.rescue_id in acknowledged or not self.unacknowledged(acknowledged)
 
     def unacknowledged(self, acknowledged: Collection[str]) -> list[str]:
         """Return the paths of the unsaved files that the user has not acknowledged.

@@ -27,8 +27,8 @@ from swarmpy.model.storage.engines import (
 
 RUNTIME_DIRECTORIES: Final = ("/tmp/", "/run/", "/var/run/", "/var/lock/")
 """The directories that a program expects to be empty after a boot."""
-DEFAULT_START_S: Final = 10.0
-"""How long the start of a task lasts if it has neither a check nor a port. Docker's restart policy uses the same."""
+DEFAULT_START_S: Final = 5.0
+"""How long the start of a task lasts if it has neither a check nor a port."""
 _MAX_PID_FILE_BYTES: Final = 1024
 
 
@@ -76,7 +76,10 @@ def classify(path: str, mode: int = stat.S_IFREG, size_bytes: int = 0, *, is_sql
         return FileKind.DISPOSABLE
     if is_sqlite or _has_database_name(name):
         return FileKind.DATABASE
-    return FileKind.DISPOSABLE if is_disposable_file(name) or stat.S_ISFIFO(mode) else FileKind.OTHER
+    is_shell_history = name.startswith(".") and name.endswith("_history")  # `service exec` leaves these behind
+    return (
+        FileKind.DISPOSABLE if is_disposable_file(name) or is_shell_history or stat.S_ISFIFO(mode) else FileKind.OTHER
+    )
 
 
 def is_data(kind: FileKind, *, is_from_start: bool) -> bool:

@@ -37,6 +37,7 @@ from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.features import detect_features
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
+from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.protocols import ContainerOutputRetainer, TaskNetworking
@@ -225,7 +226,8 @@ class ContainerSubsystem:
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
-        self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, directories, clock)
+        self.file_keeper = ContainerFileKeeper(self.volumes, self.images, directories, clock)
+        self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.file_keeper, directories, clock)
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,

@@ -24,6 +24,7 @@ from swarmpy.model.storage.engines import (
     is_disposable_file,
     is_in_disposable,
 )
+from swarmpy.model.storage.written_files import FileKind, classify
 
 MAX_DEPTH: Final = 64
 MAX_PATH_BYTES: Final = 2048
@@ -42,6 +43,10 @@ class SearchRoot(NamedTuple):
         is_sent: the root is a copy of uploaded project files, so every changed file counts as data. In other roots,
             only databases count.
         is_for_data: the root is an anonymous volume in which every written file counts as data too.
+        is_exhaustive: every file counts, even an empty one, a link or a log.
+        mount_points: set for a container's own files, where empty files, links and deletions count too. It has the
+            names of the empty files that the runtime creates.
+        changed_since_ns: a file whose inode has changed since this time was written, whatever its modification time.
     """
 
     source: Path
@@ -49,10 +54,17 @@ class SearchRoot(NamedTuple):
     since_ns: int
     is_sent: bool = False
     is_for_data: bool = False
+    is_exhaustive: bool = False
+    mount_points: frozenset[str] | None = None
+    changed_since_ns: int | None = None
+
+    def is_changed(self, info: os.stat_result) -> bool:
+        if self.changed_since_ns is not None and info.st_ctime_ns >= self.changed_since_ns:
+            return True
+        return info.st_mtime_ns != self.since_ns if self.is_sent else info.st_mtime_ns >= self.since_ns
 
     def is_written(self, info: os.stat_result) -> bool:
-        is_new = info.st_mtime_ns != self.since_ns if self.is_sent else info.st_mtime_ns >= self.since_ns
-        return is_new and info.st_size > 0 and stat.S_ISREG(info.st_mode)
+        return self.is_changed(info) and info.st_size > 0 and stat.S_ISREG(info.st_mode)
 
     def host_path(self, path: str) -> Path:
         return self.source / posixpath.relpath(path, self.target)
@@ -61,17 +73,25 @@ class SearchRoot(NamedTuple):
 class DataFile(NamedTuple):
     """A file or directory with data that a task has written.
 
-    `path` is the path inside the container, and ends with `/` for a directory.
+    `path` is the path inside the container, and ends with `/` for a directory. `changed_ns` and `is_deletion` are
+    set only for a container's own files that are no database.
     """
 
     root: SearchRoot
     path: str
     is_database: bool
+    changed_ns: int = 0
+    is_deletion: bool = False
 
 
 def find_data(roots: Iterable[SearchRoot], max_entries: int | None = None) -> Iterator[DataFile]:
     """Yield the data files among the first `max_entries` directory entries, possibly with repeats. Raises OSError."""
-    return filter(None, itertools.islice(itertools.chain.from_iterable(map(_search_root, roots)), max_entries))
+    return (found for found in itertools.islice(search_entries(roots), max_entries) if found and not found.is_deletion)
+
+
+def search_entries(roots: Iterable[SearchRoot]) -> Iterator[DataFile | None]:
+    """Yield a DataFile or None for every directory entry. Raises OSError."""
+    return itertools.chain.from_iterable(map(_search_root, roots))
 
 
 def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
@@ -79,9 +99,9 @@ def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
     if root.source.is_file():
         directory = f"{posixpath.dirname(root.target).rstrip('/')}/"
         is_data = root.is_written(root.source.stat()) and not is_disposable_file(posixpath.basename(root.target))
-        if is_data and not is_in_disposable(directory):
+        if root.is_exhaustive or (is_data and not is_in_disposable(directory)):
             yield DataFile(root, root.target, root.target.endswith(DATABASE_SUFFIXES))
-    elif not is_in_disposable(directory):
+    elif root.is_exhaustive or not is_in_disposable(directory):
         yield from _search_directory(root, None, str(root.source), directory)
 
 
@@ -104,7 +124,7 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
             if entry.is_dir(follow_symlinks=False):
                 yield None
                 below = f"{directory}{entry.name}/"
-                if not is_disposable_directory(below) and is_within_limits(below):
+                if (root.is_exhaustive or not is_disposable_directory(below)) and is_within_limits(below):
                     yield from _search_directory(root, descriptor, entry.name, below)
                 continue
             try:
@@ -116,8 +136,20 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
 
 def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory: str) -> DataFile | None:
     name, info = entry.name, entry.stat(follow_symlinks=False)
-    if not root.is_written(info):
-        return None
+    if root.is_written(info) and (database := _find_database(root, parent, name, info, directory)):
+        return database
+    if root.mount_points is not None:
+        is_mount_point = name in root.mount_points and not info.st_size
+        kind = classify(directory + name, info.st_mode, info.st_size)
+        if is_mount_point or not root.is_changed(info) or kind in (FileKind.RUNTIME, FileKind.DISPOSABLE):
+            return None
+        # An overlay marks a deleted file of the image with a character device.
+        return DataFile(root, directory + name, False, info.st_ctime_ns, is_deletion=stat.S_ISCHR(info.st_mode))
+    is_data = (root.is_sent or root.is_for_data) and root.is_written(info) and not is_disposable_file(name)
+    return DataFile(root, directory + name, is_database=False) if is_data or root.is_exhaustive else None
+
+
+def _find_database(root: SearchRoot, parent: int, name: str, info: os.stat_result, directory: str) -> DataFile | None:
     if name in DATABASE_MARKERS:
         return DataFile(root, directory, is_database=True)
     if name.endswith(JOURNAL_SUFFIXES):  # all of a database's writes so far may be in its journal
@@ -126,8 +158,7 @@ def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory:
             return DataFile(root, directory + database, is_database=True)
     if name.endswith(DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):
         return DataFile(root, directory + name, is_database=True)
-    is_data = (root.is_sent or root.is_for_data) and not is_disposable_file(name)
-    return DataFile(root, directory + name, is_database=False) if is_data else None
+    return None
 
 
 def _is_sqlite(parent: int, name: str) -> bool:

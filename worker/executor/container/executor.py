@@ -232,6 +232,8 @@ class ContainerExecutor:
         image = files.image() if assignment.local else None
         if image is None:
             image = await self._preparer.ensure_image(assignment, partial(self._on_pull_event, assignment.id))
+            if assignment.continues:  # its predecessor's layer is of use only on the same image
+                image = self._files(assignment.continues).intact_image() or image
             build_argv(assignment.version.task.container, image.config)  # validate before creating anything
             await run_disk_write(self._save_image, assignment, image)
         self._configs[assignment.id] = image.config
@@ -472,11 +474,13 @@ class ContainerExecutor:
             await self._teardown.release(assignment.id)
             await self._aborted_starts.ensure_rolled_back(assignment.id)
             await self._image_volumes.carry_over(assignment, self._files(assignment.id))
-            await self._unsaved.rescue(assignment)
+            is_kept = await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):
             await run_tree_operation(self._files(assignment.id).sent.delete)
         await self._image_volumes.rename_for_stopped_task(assignment)
-        await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
+        await self._relief.after_release(
+            assignment, was_stopped=assignment.id in self._signalled, may_empty=not is_kept
+        )
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)
 

@@ -17,9 +17,12 @@ from typing import Any, Final
 import msgspec
 
 from swarmpy.docker_json.identifiers import to_docker_id
-from swarmpy.errors import precondition
+from swarmpy.errors import Code, precondition
+from swarmpy.model.base import Model
 from swarmpy.model.networking.network import HOST_GATEWAY
+from swarmpy.model.storage.written_files import StartPeriod
 from swarmpy.util.files import write_atomic
+from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image
@@ -34,6 +37,35 @@ _IMAGE_IDENTITY_FIELDS: Final = ("name", "digest", "manifest_digest", "config_di
 _DOCKERENV: Final = ".dockerenv"
 """Programs such as Testcontainers detect that they run in a container by this file in the root directory."""
 _LOCALHOST_ENTRIES: Final = ("127.0.0.1", ("localhost",)), ("::1", ("localhost", "ip6-localhost", "ip6-loopback"))
+
+
+class FileHistory(Model, frozen=True):
+    """The history of a service container's own files, which `kept_files.py` records. Times are Unix times.
+
+    Attributes:
+        layer: the directory of the writable layer; empty if the storage driver uses block devices.
+        created_ns, first_start_ns: when the first task with these files was prepared, and when it started.
+        began_ns, ended_ns: the task's latest start.
+        failed_starts: how many tasks in a row had failed to start with these files before this task.
+        has_failed: this task has failed to start too.
+        is_cleared: the stopped task's temporary files, PID files and sockets were deleted.
+        predates_rules: the first task started before the cluster kept containers' files.
+    """
+
+    layer: str = ""
+    is_overlay: bool = False
+    created_ns: int = 0
+    first_start_ns: int | None = None
+    began_ns: int = 0
+    ended_ns: int | None = None
+    failed_starts: int = 0
+    has_failed: bool = False
+    is_cleared: bool = False
+    predates_rules: bool = False
+
+    @property
+    def start(self) -> StartPeriod:
+        return StartPeriod(self.began_ns, self.ended_ns)
 
 
 class ContainerFiles:
@@ -99,6 +131,12 @@ class ContainerFiles:
             return None
         return Image(**identity, config=config, raw_config=read_record(self.root / "image.json"))
 
+    def intact_image(self) -> Image | None:
+        """Return `image()`, or None if a power cut has damaged its files."""
+        with suppress_code(Code.CORRUPT):
+            return self.image()
+        return None
+
     def image_id(self) -> str:
         """Return the ID of the container's image, or an empty string if it was never prepared."""
         return str(self._image_identity().get("config_digest", ""))
@@ -125,6 +163,20 @@ class ContainerFiles:
         with contextlib.suppress(OSError):
             return (self.root / "image.json").stat().st_mtime
         return 0.0
+
+    def save_history(self, history: FileHistory) -> None:
+        write_atomic(self.root / "history.json", msgspec.json.encode(history), durable=False)
+
+    def history(self) -> FileHistory | None:
+        """Return the history of the container's own files, or None if it is missing or unreadable."""
+        with contextlib.suppress(OSError, msgspec.DecodeError):
+            return msgspec.json.decode(read_record(self.root / "history.json"), type=FileHistory)
+        return None
+
+    def start_period(self) -> StartPeriod:
+        """Return a service task's latest start. Without a record, the start counts as having ended at once."""
+        prepared_ns = int(self.prepared_at() * 1e9)
+        return history.start if (history := self.history()) else StartPeriod(prepared_ns, prepared_ns)
 
     def save_attachment(self, attachment: Attachment) -> None:
         """Save the task's network attachment, for probes after a worker restart."""

@@ -80,7 +80,16 @@ class FullDiskRelief:
         reason = Reason.DISK_HELD_BY_SERVICE if await run_tree_operation(_is_large, paths) else Reason.NONE
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
 
-    async def after_release(self, task: Assignment, *, was_stopped: bool) -> None:
+    async def must_empty(self, task: Assignment) -> bool:
+        """Return whether `after_release` would empty a stopped task's layer."""
+        return await self._lacks_space(task) and await run_tree_operation(_is_large, await self.layer(task.id))
+
+    async def _lacks_space(self, task: Assignment) -> bool:
+        # A task whose service lacked disk space for a new task is emptied even if the disk is no longer full. The first
+        # replica that stopped may have freed only a little.
+        return not task.local and (task.id in self._in_the_way or await self.is_disk_full())
+
+    async def after_release(self, task: Assignment, *, was_stopped: bool, may_empty: bool = True) -> None:
         """If the disk is full, empty the writable layer of a service task that has ended.
 
         Normally the layer is kept for the task history.
@@ -88,12 +97,11 @@ class FullDiskRelief:
         Args:
             was_stopped: the task did not exit by itself. Only then is part of the disk reserve freed, so that a crash
                 loop cannot use it up.
+            may_empty: false if the layer's databases were not rescued, because the next task gets them.
         """
-        # A task whose service lacked disk space for a new task is emptied even if the disk is no longer full. The first
-        # replica that stopped may have freed only a little.
-        if task.local or not (task.id in self._in_the_way or await self.is_disk_full()):
+        if not await self._lacks_space(task):
             return
-        if await run_tree_operation(_is_large, await self.layer(task.id)):
+        if may_empty and await run_tree_operation(_is_large, await self.layer(task.id)):
             await self._empty_layer(task.id)
         self._in_the_way.discard(task.id)
         if was_stopped and task.desired_state >= TaskState.SHUTDOWN:

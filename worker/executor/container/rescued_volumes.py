@@ -7,12 +7,13 @@ can set labels.
 from __future__ import annotations
 
 import errno
+import hashlib
 import os
 import posixpath
 import shutil
 import stat
-from collections import defaultdict
-from collections.abc import Iterable
+from collections import Counter, defaultdict
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -36,7 +37,8 @@ _log: Final = structlog.get_logger()
 class Rescue(Model, frozen=True):
     """The record of a volume that holds the files which a stopped task wrote outside its named volumes.
 
-    `replica` is the task's short name, and `lifetime_s` is how long the task existed.
+    `replica` is the task's short name, and `lifetime_s` is how long the task existed. `digest` identifies the
+    volume's contents; it is computed only if another rescue may have the same.
     """
 
     files: UnsavedFiles
@@ -44,13 +46,26 @@ class Rescue(Model, frozen=True):
     stopped_at: float
     lifetime_s: float
     size_bytes: int = 0
+    digest: str = ""
+
+    @property
+    def contents(self) -> tuple[str, tuple[str, ...], bool, int, str]:
+        return self.files.service, self.files.paths, self.files.is_displaced, self.size_bytes, self.digest
 
 
-def choose_expired(rescues: Iterable[Rescue]) -> list[Rescue]:
-    """Return the volumes of stopped tasks' files to delete, because they exceed the limits per replica or per node.
+def choose_expired(rescues: Sequence[Rescue]) -> list[Rescue]:
+    """Return the rescues to delete: those that a later one repeats, and the acknowledged ones beyond the limits."""
+    latest = {rescue.contents: rescue for rescue in sorted(rescues, key=lambda rescue: rescue.stopped_at)}
+    repeated = [rescue for rescue in rescues if rescue.digest and latest[rescue.contents] is not rescue]
+    acknowledged = (rescue for rescue in rescues if rescue.files.is_acknowledged and rescue not in repeated)
+    return repeated + _beyond_limits(acknowledged)
 
-    The task that ran longest probably has the most data, which a later crash loop must not displace. So each replica
-    keeps the files of its longest-running task and of its latest task, whatever their size.
+
+def _beyond_limits(rescues: Iterable[Rescue]) -> list[Rescue]:
+    """Return the rescues that exceed the limits per replica or per node.
+
+    The task that ran longest probably has the most data. So each replica keeps the files of its longest-running task
+    and of its latest task, whatever their size.
     """
     by_replica = defaultdict[str, list[Rescue]](list)
     for rescue in sorted(rescues, key=lambda rescue: -rescue.lifetime_s):
@@ -103,8 +118,35 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
             if os.path.lexists(source) and _create_parents(data_dir, relative, source, file.root.source):
                 size_bytes += link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
-    record = msgspec.structs.replace(rescue, size_bytes=size_bytes)
-    write_atomic(data_dir.with_name(_RECORD_FILE), msgspec.json.encode(record))
+    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=size_bytes))
+
+
+def save_rescue(volumes: VolumeStore, rescue: Rescue) -> None:
+    write_atomic(volumes.data_dir(rescue.files.volume).with_name(_RECORD_FILE), msgspec.json.encode(rescue))
+
+
+def with_digests(volumes: VolumeStore, rescues: Sequence[Rescue]) -> list[Rescue]:
+    """Compute and save the digests of the rescues that have the same paths and size as another."""
+    counts, result = Counter(rescue.contents[:-1] for rescue in rescues), list(rescues)
+    for number, rescue in enumerate(rescues):
+        if counts[rescue.contents[:-1]] > 1 and not rescue.digest:
+            result[number] = msgspec.structs.replace(rescue, digest=_digest(volumes.data_dir(rescue.files.volume)))
+            save_rescue(volumes, result[number])
+    return result
+
+
+def _digest(path: Path) -> str:
+    """Return a digest of a tree's names, contents and link targets."""
+    mode = path.lstat().st_mode
+    if stat.S_ISREG(mode):
+        with path.open("rb") as file:
+            return hashlib.file_digest(file, "sha256").hexdigest()
+    if not stat.S_ISDIR(mode):
+        return f"link to {path.readlink()}" if stat.S_ISLNK(mode) else ""
+    total = 0  # a sum, because a large directory is listed in no particular order
+    for name in iter_names(path):
+        total += int.from_bytes(hashlib.sha256(os.fsencode(f"{name}\0{_digest(path / name)}")).digest())
+    return f"directory {total:x}"
 
 
 def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> bool:

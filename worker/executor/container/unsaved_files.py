@@ -1,7 +1,8 @@
 """Finds the data that service tasks write outside their volumes, reports it, and keeps it when they stop.
 
 the task runs        a search now and then finds /app/notes.db     the node reports it, and the leader warns the user
-it is released       a full search, also after a crash or reboot   the file is linked into a new named volume
+it crashes           the replica's next task takes its files       see `kept_files.py`
+it is replaced       a full search                                 the file is linked into a new named volume
 it is removed        its layer and uploaded files are deleted      the volume stays, and is reported instead
 """
 
@@ -13,10 +14,10 @@ import errno
 import math
 import os
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from msgspec.structs import replace
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.states import FileFate, VolumeAffinity
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.unsaved_files import MAX_REPORTED, UnsavedFiles, with_path
 from swarmpy.model.storage.volume import LOCAL
@@ -33,11 +34,19 @@ from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.trees import ignore_error, raise_error, walk
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.concurrency.fairness import run_tree_operation
+from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, with_journals
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
-from swarmpy.worker.executor.container.rescued_volumes import Rescue, choose_expired, fill_volume, read_rescues
+from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+from swarmpy.worker.executor.container.rescued_volumes import (
+    Rescue,
+    choose_expired,
+    fill_volume,
+    read_rescues,
+    save_rescue,
+    with_digests,
+)
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.store import Volume
@@ -51,6 +60,14 @@ MAX_ENTRIES: Final = 100_000
 """The maximum number of files searched in a running task. A stopped task is searched in full before its deletion."""
 _SETUP_COST_S: Final = 0.003  # estimated CPU time to query containerd for the layer and to list the volumes
 _log: Final = structlog.get_logger()
+
+
+class TasksWithFiles(Protocol):
+    """The node's tasks. `TaskRunner` documents the methods."""
+
+    def all_tasks(self) -> Iterable[Assignment]: ...
+    def tasks_with_files(self) -> Iterable[Assignment]: ...
+    async def report_data(self, task_id: str) -> None: ...
 
 
 def summarize(service: str, task_id: str, roots: Sequence[SearchRoot], max_entries: int | None = None) -> UnsavedFiles:
@@ -76,11 +93,11 @@ class RunningTaskSearch:
         self._due_s: dict[str, float] = {}
         self.found: dict[str, UnsavedFiles] = {}
 
-    async def run(self, started_tasks: Callable[[], Iterable[Assignment]]) -> None:
+    async def run(self, tasks: TasksWithFiles) -> None:
         while True:
-            await self._clock.sleep(await self._search_next(started_tasks()))
+            await self._clock.sleep(await self._search_next(tasks.tasks_with_files(), tasks.report_data))
 
-    async def _search_next(self, started: Iterable[Assignment]) -> float:
+    async def _search_next(self, started: Iterable[Assignment], report_data: Callable[[str], Awaitable[None]]) -> float:
         """Search the most overdue task for data outside its named volumes. Return the seconds until the next call."""
         tasks = {task.id: task for task in started if task.keeps_files}
         now_s = self._clock.monotonic()
@@ -90,6 +107,7 @@ class RunningTaskSearch:
         if task is None or self._due_s[task.id] > now_s:
             return until_tick_s(self._clock, POLL_INTERVAL_S) if task is None else POLL_INTERVAL_S
         self._due_s[task.id] = now_s + SEARCH_INTERVAL_S
+        await report_data(task.id)
         try:
             files, cost_s = await run_tree_operation(_timed_search, task, await self._roots(task))
         except (SwarmError, OSError) as error:
@@ -98,7 +116,7 @@ class RunningTaskSearch:
         self.found.pop(task.id, None)
         if files.paths:
             self.found[task.id] = files
-        return (cost_s + _SETUP_COST_S) / MAX_CPU_SHARE
+        return (2 * cost_s + _SETUP_COST_S) / MAX_CPU_SHARE  # `report_data` may have read as many files
 
 
 def _timed_search(task: Assignment, roots: Sequence[SearchRoot]) -> tuple[UnsavedFiles, float]:
@@ -111,12 +129,18 @@ class UnsavedFileTracker:
     """Tracks the unsaved files of running and stopped tasks: data that they wrote outside their named volumes."""
 
     def __init__(
-        self, catalog: VolumeCatalog, relief: FullDiskRelief, directories: TaskDirectories, clock: Clock
+        self,
+        catalog: VolumeCatalog,
+        relief: FullDiskRelief,
+        keeper: ContainerFileKeeper,
+        directories: TaskDirectories,
+        clock: Clock,
     ) -> None:
+        self._keeper = keeper
         self._catalog, self._relief, self._directories, self._clock = catalog, relief, directories, clock
         self._running = RunningTaskSearch(self._roots, clock)
         self._rescues: Sequence[Rescue] | None = None
-        self._is_outdated = True
+        self._is_outdated = self._is_expiry_due = True
         self._refresh_lock = asyncio.Lock()
 
     def report(self) -> tuple[UnsavedFiles, ...] | None:
@@ -128,8 +152,8 @@ class UnsavedFileTracker:
         if self._rescues is None:
             return None
         kept = {
-            rescue.files.task_id: rescue.files
-            for rescue in sorted(self._rescues, key=lambda rescue: -rescue.lifetime_s)
+            rescue.files.rescue_id: replace(rescue.files, size_bytes=rescue.size_bytes)
+            for rescue in sorted(self._rescues, key=lambda rescue: (rescue.files.is_acknowledged, -rescue.size_bytes))
         }
         counts, ranked = Counter[str](), []
         for files in (self._running.found | kept).values():
@@ -137,39 +161,57 @@ class UnsavedFileTracker:
             ranked.append((counts[files.service], files))
         return tuple(files for _, files in sorted(ranked, key=lambda pair: pair[0])[:MAX_REPORTED])
 
-    async def run(self, started_tasks: Callable[[], Iterable[Assignment]]) -> None:
+    async def run(self, tasks: TasksWithFiles) -> None:
         """Search the running tasks for unsaved files, and notice when volumes are removed, until cancelled."""
         with self._catalog.local.watched(self._on_volume_change):
             async with asyncio.TaskGroup() as group:
-                group.create_task(self._follow_volumes())
-                group.create_task(self._running.run(started_tasks))
+                group.create_task(self._follow_volumes(tasks))
+                group.create_task(self._running.run(tasks))
 
     def _on_volume_change(self, _name: str) -> None:
         self._is_outdated = True
 
-    async def _follow_volumes(self) -> None:
+    async def _follow_volumes(self, tasks: TasksWithFiles) -> None:
         while True:
-            if self._is_outdated:
-                await self._refresh()
-            await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
-
-    async def _refresh(self) -> None:
-        """Reload the list of volumes that hold stopped tasks' files, and delete the volumes beyond the limits.
-
-        A failure is retried later.
-        """
-        async with self._refresh_lock:
-            self._is_outdated = False
             try:
-                rescues = await asyncio.to_thread(read_rescues, self._catalog.local)
-                expired = [rescue.files.volume for rescue in choose_expired(rescues)]
-                self._rescues = [rescue for rescue in rescues if rescue.files.volume not in expired]
-                for name in expired:
-                    _log.warning("rescued_files_expired", volume=name)
-                    await self._catalog.remove(name, gives_up_data=False)
+                if self._is_outdated:
+                    await self._refresh()
+                if self._rescues:
+                    await self.expire(tasks.all_tasks())
             except (SwarmError, OSError) as error:
                 _log.warning("rescued_files_not_checked", error=str(error))
                 self._is_outdated = True
+            await self._clock.sleep(until_tick_s(self._clock, POLL_INTERVAL_S))
+
+    async def _refresh(self) -> None:
+        """Reload the list of volumes that hold stopped tasks' files."""
+        async with self._refresh_lock:
+            self._is_outdated = False
+            self._rescues = await asyncio.to_thread(read_rescues, self._catalog.local)
+            self._is_expiry_due = True
+
+    async def expire(self, tasks: Iterable[Assignment]) -> None:
+        """Record the acknowledgements that came with these tasks, and delete the rescues that may go."""
+        acknowledged = defaultdict[str, set[str]](set)
+        for task in (task for task in tasks if task.acknowledged):
+            acknowledged[helped_name(task.version.name)].update(task.acknowledged)
+        for rescue in self._rescues or ():
+            files = rescue.files
+            if not files.is_acknowledged and files.is_covered_by(acknowledged[files.service]):
+                marked = replace(rescue, files=replace(files, is_acknowledged=True))
+                await run_disk_write(save_rescue, self._catalog.local, marked)
+                self._is_outdated = True
+        if self._is_outdated:
+            await self._refresh()
+        if not self._is_expiry_due:
+            return
+        self._is_expiry_due = False
+        expired = choose_expired(await run_tree_operation(with_digests, self._catalog.local, self._rescues or ()))
+        for rescue in expired:
+            _log.warning("rescued_files_expired", volume=rescue.files.volume)
+            await self._catalog.remove(rescue.files.volume, gives_up_data=False)
+        if expired:
+            await self._refresh()
 
     async def _roots(self, task: Assignment) -> Sequence[SearchRoot]:
         return await run_tree_operation(self._list_roots, task, await self._relief.layer(task.id))
@@ -177,7 +219,7 @@ class UnsavedFileTracker:
     def _list_roots(self, task: Assignment, layer: Sequence[Path]) -> list[SearchRoot]:
         """Return the places to search: a task's uploaded files, its anonymous volumes and its writable layer."""
         files, volumes = self._files(task), self._catalog.local
-        since_ns, roots = math.floor(files.prepared_at()) * 10**9, []
+        since_ns, roots = math.floor(self._created_at(task)) * 10**9, []
         if files.sent.root.exists():
             copies = files.sent.paths(writable_archives(task.version.task.container))
             unpacked_ns = files.sent.root.stat().st_mtime_ns
@@ -190,6 +232,11 @@ class UnsavedFileTracker:
                 roots.append(SearchRoot(source, target, since_ns, is_for_data=_is_for_data(task, target)))
         return [*roots, *(SearchRoot(directory, "/", since_ns) for directory in layer)]
 
+    def _created_at(self, task: Assignment) -> float:
+        """Return when the first task with this container's files was prepared."""
+        history = self._files(task).history()
+        return history.created_ns / 1e9 if history else self._files(task).prepared_at()
+
     def _files(self, task: Assignment) -> ContainerFiles:
         return ContainerFiles(self._directories.task_dir(task.id))
 
@@ -200,33 +247,70 @@ class UnsavedFileTracker:
         """
         return self._catalog.expecting_volume(task.version.labels.get(STACK_LABEL, ""))
 
-    async def rescue(self, task: Assignment) -> None:
+    async def rescue(self, task: Assignment) -> bool:
         """Save the data that a stopped task wrote outside its named volumes in a new volume, unless already done.
+
+        Return True if the container's own files wait for the replica's next task instead. The rule for a full disk
+        comes first.
 
         Raises:
             SwarmError: UNAVAILABLE; the task's files must stay until a retry succeeds.
         """
-        files = self._files(task)
+        files, fate = self._files(task), task.file_fate
         if not task.keeps_files or not files.root.exists() or files.searched_marker.exists():
-            return
-        try:
-            roots = await self._roots(task)
-            found = await run_tree_operation(summarize, helped_name(task.version.name), task.id, roots)
-            if found.paths:
-                await self._keep(task, found, roots)
-        except OSError as error:
-            raise SwarmError(
-                Code.UNAVAILABLE, f"cannot keep the files of task {task.id} in a new volume: {error}"
-            ) from error
+            return False
+        if fate in (FileFate.KEEP, FileFate.RESCUE) and await self._relief.must_empty(task):
+            fate = FileFate.DISCARD
+        roots = await self._roots(task)
+        sent = [root for root in roots if root.is_sent]
+        if fate is FileFate.KEEP:
+            await self._save(task, sent, f"{task.id}-sent", is_displaced=False)
+            await self._keeper.clear(task)
+            return True
+        if fate is FileFate.RESCUE:
+            roots = [*sent, *await self._keeper.roots(task)]
+        await self._save(task, roots, task.id, is_displaced=fate is FileFate.RESCUE, may_delete_others=True)
         try:
             await run_tree_operation(files.searched_marker.touch)
         except OSError as error:  # without the marker, a restarted worker merely saves the files again
             _log.warning("task_search_not_recorded", task=task.id, error=error.strerror)
+        return False
 
-    async def _keep(self, task: Assignment, found: UnsavedFiles, roots: Sequence[SearchRoot]) -> None:
-        name, now = f"{found.service}_rescued-{task.id}", self._clock.now()
-        lifetime_s = now - self._files(task).prepared_at()
-        rescue = Rescue(replace(found, volume=name), task.short_name, now, lifetime_s)
+    async def rescue_files(self, task: Assignment, roots: Sequence[SearchRoot], tag: str) -> str:
+        """Hard-link files that are about to be replaced into a new volume, and return its name; empty without files.
+
+        A second call with the same `tag` adds to that volume. Raises like `rescue`.
+        """
+        return await self._save(task, roots, f"{task.id}-{tag}", is_displaced=True)
+
+    async def _save(
+        self,
+        task: Assignment,
+        roots: Sequence[SearchRoot],
+        rescue_id: str,
+        *,
+        is_displaced: bool,
+        may_delete_others: bool = False,
+    ) -> str:
+        service = helped_name(task.version.name)
+        try:
+            found = await run_tree_operation(summarize, service, task.id, roots)
+            if not found.paths:
+                return ""
+            found = replace(found, volume=f"{service}_rescued-{rescue_id}", is_displaced=is_displaced)
+            await self._keep(task, found, roots, may_delete_others=may_delete_others)
+        except OSError as error:
+            raise SwarmError(
+                Code.UNAVAILABLE, f"cannot keep the files of task {task.id} in a new volume: {error}"
+            ) from error
+        return found.volume
+
+    async def _keep(
+        self, task: Assignment, found: UnsavedFiles, roots: Sequence[SearchRoot], *, may_delete_others: bool
+    ) -> None:
+        name, now = found.volume, self._clock.now()
+        created_at = await asyncio.to_thread(self._created_at, task)
+        rescue = Rescue(found, task.short_name, now, now - created_at)
         labels = {STACK_LABEL: stack} if (stack := task.version.labels.get(STACK_LABEL)) else {}
 
         async def fill() -> None:
@@ -238,7 +322,8 @@ class UnsavedFileTracker:
         except (SwarmError, OSError) as error:
             if not _is_disk_full(error):
                 raise
-            await run_tree_operation(_delete_all_but_data, roots)
+            if may_delete_others:
+                await run_tree_operation(_delete_all_but_data, roots)
             await self._relief.lend_space()
             await fill()
         _log.warning("task_files_rescued", task=task.id, volume=name)
