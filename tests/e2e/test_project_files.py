@@ -184,11 +184,16 @@ async def test_a_database_survives_a_power_cut_and_moves_to_a_volume(swarm, tmp_
     node.start()
     await node.ready()
 
+    async def restarted():
+        return [one for one in await swarm.running("book_app", 1) if one.id != task.id]
+
     async def is_reported():
         return any(f"book_app_rescued-{task.id}" in one.fix for one in await swarm.client.cluster.issues())
 
-    await until(is_reported, what="the issue names the kept files")
+    (task,) = await until(restarted, what="the replica has a new task")
+    assert swarm.run_in(task, "cat", "/data/a.db").stdout == written
     await run(f"{DEPLOY} b.yaml book")
+    await until(is_reported, what="the issue names the kept files")
     await run(f"volume export --node {task.node_id} -o a.tar book_app_rescued-{task.id}")
     await run("volume import --yes book_data a.tar")
     (task,) = await swarm.running("book_app", 1)

@@ -315,6 +315,7 @@ class UnsavedFileTracker:
 
         async def fill() -> None:
             await self._catalog.create(Volume(name=name, labels=labels, driver=LOCAL))
+            await run_disk_write(self._catalog.local.amend, name, data_since=created_at)
             await run_to_completion(run_tree_operation(fill_volume, self._catalog.local, rescue, find_data(roots)))
 
         try:

@@ -1,0 +1,144 @@
+"""A replica keeps its container's own files through restarts on real nodes, and they are rescued if it moves."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import signal
+
+import pytest
+import pytest_asyncio
+
+from scripts.cluster.polling import until
+from swarmpy.model.states import KeptFiles
+from tests.support.overlay_swarm import IMAGE, OverlaySwarm
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "ip", "nft"),
+]
+
+SERVE = "exec httpd -f -p 80"
+CHECK = {"test": ["CMD-SHELL", "test -e /tmp/up"], "interval": "200ms", "retries": 2, "start_period": "5s"}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def swarm():
+    async with OverlaySwarm(2) as running:
+        await running.manager.cli("swarm", "update", "--task-history-limit=1")
+        yield running
+
+
+class Replica:
+    """The single replica of a stack's service, which is healthy once its script has run."""
+
+    def __init__(self, swarm, tmp_path, stack):
+        self.swarm, self.file, self.stack, self.name = swarm, tmp_path / "compose.yaml", stack, f"{stack}_app"
+        self.task = None
+
+    async def deploy(self, script, **keys):
+        command = ["sh", "-ec", f"{script}; mkdir -p /tmp; touch /tmp/up; {SERVE}"]
+        deploy = {"update_config": {"monitor": "1ms"}, "restart_policy": {"delay": "100ms"}, **keys.pop("deploy", {})}
+        service = {"image": IMAGE, "command": command, "stop_signal": "SIGKILL", "healthcheck": CHECK, "deploy": deploy}
+        self.file.write_text(json.dumps({"services": {"app": service | keys}}))
+        await self.swarm.manager.cli("stack", "deploy", "--resolve-image=never", "-c", str(self.file), self.stack)
+        (self.task,) = await self.swarm.running(self.name, 1)
+
+    def run(self, script):
+        done = self.swarm.run_in(self.task, "sh", "-ec", script)
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    async def next_task(self):
+        async def found():
+            return [task for task in await self.swarm.running(self.name, 1) if task.id != self.task.id and task.ready]
+
+        before, (self.task,) = self.task, await until(found, what=f"{self.name} has a new task")
+        return before
+
+    async def crash(self):
+        os.kill(self.task.pid, signal.SIGKILL)
+        return await self.next_task()
+
+    async def issue_with(self, text):
+        async def found():
+            issues = await self.swarm.client.cluster.issues()
+            return [issue for issue in issues if issue.name == self.name and text in issue.fix]
+
+        return (await until(found, what=f"an issue has {text}"))[0]
+
+    async def rescues(self):
+        volumes = [volume for node in self.swarm.nodes for volume in await node.client.volumes.list()]
+        return [volume.name for volume in volumes if volume.name.startswith(f"{self.name}_rescued")]
+
+
+async def test_files_outlast_crashes_and_health_restarts_but_not_updates(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "rails")
+    locks = "mkdir -p /tmp /app/tmp/pids; mkdir /tmp/.X11-unix; set -C; echo 1 >/tmp/.X0-lock"
+    locks += "; echo 1 >/app/tmp/pids/server.pid"
+    await app.deploy(locks, volumes=["/scratch"], **{"x-swarmpy": {"volume_affinity": "none"}})
+    app.run("mkdir /app/uploads; echo photo >/app/uploads/a; echo row >/scratch/b; rm /bin/vi")
+    files = "test ! -e /bin/vi; cat /app/uploads/a /scratch/b /etc/hostname"
+    written = app.run(files)
+
+    assert (await app.crash()).node_id == app.task.node_id
+    assert app.run(files) == written
+    app.run("rm /tmp/up")
+    assert (await app.next_task()).node_id == app.task.node_id
+    assert app.run(files) == written
+
+    await swarm.manager.cli("service", "restart", app.name)
+    await app.next_task()
+    app.run("test ! -e /app/uploads; test ! -e /scratch/b")
+    assert await app.rescues() == []
+
+
+async def test_a_replica_without_data_starts_fresh(swarm, tmp_path):
+    once, logs = Replica(swarm, tmp_path, "once"), Replica(swarm, tmp_path, "logs")
+    await once.deploy("test ! -e /installed; touch /installed")
+    await logs.deploy("mkdir -p /app/logs /app/cache; echo start >>/app/logs/out; echo x >>/app/cache/y")
+    await asyncio.gather(once.crash(), logs.crash())
+    assert once.task.total_restarts == 4
+    assert logs.run("cat /app/logs/out") == "start\n"
+
+
+async def test_uploads_outlast_failing_starts(swarm, tmp_path):
+    app, database = Replica(swarm, tmp_path, "shop"), tmp_path / "database"
+    database.mkdir()
+    (database / "up").touch()
+    await app.deploy("test -e /database/up; date >/settings", volumes=[f"{database}:/database:ro"])
+    app.run("echo photo >/upload")
+    (database / "up").unlink()
+    os.kill(app.task.pid, signal.SIGKILL)
+
+    async def has_kept_failing():
+        return any(task.restarts > 6 for task in await swarm.tasks(app.name))
+
+    await until(has_kept_failing, what="the starts keep failing")
+    await app.issue_with("`swarmpy service restart shop_app` discards them")
+    (database / "up").touch()
+    await app.next_task()
+    assert app.run("cat /upload") == "photo\n"
+    assert app.task.kept_files is KeptFiles.DATA
+
+
+async def test_files_are_rescued_when_their_node_returns(swarm, tmp_path):
+    app, (first, second) = Replica(swarm, tmp_path, "blog"), swarm.nodes
+    manager_id = next(node.id for node in await first.client.nodes.list() if node.manager is not None)
+    await first.cli("node", "update", "--availability=pause", manager_id)
+    await app.deploy("true")
+    await first.cli("node", "update", "--availability=active", manager_id)
+    app.run("mkdir /uploads; echo photo >/uploads/a")
+
+    second.power_off()
+    left = await app.next_task()
+    second.start()
+    await second.ready()
+    volume = f"blog_app_rescued-{left.id}"
+    assert "/uploads/a" in (await app.issue_with(volume)).cause
+    assert (second.state_dir / "volumes" / volume / "_data/a").read_text() == "photo\n"
+    assert volume in (await first.cli("service", "acknowledge", app.name)).out
+    assert [issue for issue in await swarm.client.cluster.issues() if issue.name == app.name] == []
