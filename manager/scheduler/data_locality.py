@@ -100,7 +100,8 @@ def place_near_files(
         earlier = view.get(TASKS, task.continues) if task.continues and not task.pinned_to else None
         if earlier is None or not earlier.kept_files or (earlier.is_wanted and not earlier.awaits_healthy_successor):
             continue
-        if earlier.kept_files is KeptFiles.FROM_STARTS and earlier.node_id in requirements.failing_nodes:
+        has_failed_there = not earlier.ready_since and earlier.node_id in requirements.failing_nodes
+        if earlier.kept_files is KeptFiles.FROM_STARTS and has_failed_there:
             continue
         info = node_set.nodes.get(earlier.node_id)
         if info is not None and _returns_shortly(info):

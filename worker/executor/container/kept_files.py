@@ -137,7 +137,7 @@ class ContainerFileKeeper:
 
     def _anonymous_volumes(self, task: Assignment) -> dict[str, Path]:
         """Return the directories of a task's anonymous volumes, by their paths in the container."""
-        found = {}
+        found: dict[str, Path] = {}
         for mount in (self._files(task.id).spec() or {}).get("mounts", ()):
             source = self._volumes.data_dir(anonymous_name(task.id, mount["destination"]))
             if mount["source"] == str(source) and (volume := self._volumes.find(source.parent.name)):
