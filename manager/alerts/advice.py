@@ -439,7 +439,7 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
         fix = f"read `swarmpy service logs {name}`, and correct the program or its settings"
         fix += f"; {hint}" if (hint := shared_files_hint(service.spec)) else ""
     if task.kept_files is KeptFiles.DATA:
-        restart = remedies.restart(name).quoted
+        restart = f"`swarmpy service restart {name}`"
         fix = f"{fix}; each restart keeps the container's files: if they are the cause, {restart} discards them"
     return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
 

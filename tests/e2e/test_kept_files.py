@@ -12,6 +12,7 @@ import pytest_asyncio
 
 from scripts.cluster.polling import until
 from swarmpy.model.states import KeptFiles
+from tests.support.heartbeats import fast_heartbeats
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm
 
 pytestmark = [
@@ -133,8 +134,9 @@ async def test_files_are_rescued_when_their_node_returns(swarm, tmp_path):
     await first.cli("node", "update", "--availability=active", manager_id)
     app.run("mkdir /uploads; echo photo >/uploads/a")
 
-    second.power_off()
-    left = await app.next_task()
+    async with fast_heartbeats(swarm):
+        second.power_off()
+        left = await app.next_task()
     second.start()
     await second.ready()
     volume = f"blog_app_rescued-{left.id}"

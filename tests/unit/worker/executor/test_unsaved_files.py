@@ -76,7 +76,13 @@ def test_a_summary_covers_every_path_and_can_be_reported(names):
 
 
 def rescue(number, lifetime_s, size_bytes=0, replica="web.1"):
-    return Rescue(UnsavedFiles("web", str(number)), replica, number, lifetime_s, size_bytes)
+    return Rescue(UnsavedFiles("web", str(number), is_acknowledged=True), replica, number, lifetime_s, size_bytes)
+
+
+def test_an_unacknowledged_rescue_expires_only_if_a_later_one_repeats_it():
+    files = UnsavedFiles("web", "t", ("/a.db",))
+    rescues = [Rescue(files, "web.1", at, 1, 2 * MAX_EXTRA_BYTES, digest) for at, digest in enumerate("abcdefgba")]
+    assert [one.stopped_at for one in choose_expired(rescues)] == [0, 1]
 
 
 def test_a_crash_loop_displaces_neither_the_longest_run_nor_another_replica():
@@ -122,7 +128,7 @@ async def test_databases_outlast_their_task_and_are_kept_once(harness, monkeypat
     data = {"a.db": "1", "a.db-wal": "2", "pg/PG_VERSION": "17", "pg/log/1": "3"}
     assignment = await stopped_task(harness, data | {"other": "x"})
     await harness.executor.release(assignment, ())
-    assert harness.unsaved.report() == (UnsavedFiles("web", "t", ("/data/a.db", "/data/pg/"), (), "web_rescued-t"),)
+    assert harness.unsaved.report() == (UnsavedFiles("web", "t", ("/data/a.db", "/data/pg/"), (), "web_rescued-t", 5),)
     harness.volumes.rename("web_rescued-t", "saved")
     await harness.executor.release(assignment, ())  # as after a restart of the worker
     await harness.executor.remove("t")
