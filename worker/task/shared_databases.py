@@ -26,6 +26,8 @@ INTERVAL_S: Final = 1.0
 AFTER_READY_S: Final = 10.0
 """How long a ready task is watched. That covers the time in which the managers judge a new version by default."""
 MAX_WATCH_S: Final = 300.0
+_MAX_START_S: Final = 5.0
+"""How long a process may have run when its start is reported."""
 _MAX_ENTRIES: Final = 2000
 _TIMEOUT_S: Final = 3.0
 _log = structlog.get_logger()
@@ -47,10 +49,12 @@ class SharedDatabaseMonitor:
         self._tasks, self._data_dir, self._clock = tasks, data_dir, clock
 
     async def watch(self, tracked: TrackedTask, publish: Callable[..., None]) -> None:
-        if tracked.status.ready or not _data_mounts(tracked.assignment):  # a ready task was found after a restart
+        status, now = tracked.status, self._clock.now()
+        is_settled = status.ready and status.ready_since + AFTER_READY_S < now  # a restarted worker has found it
+        if is_settled or not _data_mounts(tracked.assignment):
             return
-        pid, until_s = tracked.status.pid, self._clock.monotonic() + MAX_WATCH_S
-        since_ns = int((self._clock.now() - INTERVAL_S) * 1e9)  # the process has started a moment ago
+        pid, until_s = status.pid, self._clock.monotonic() + MAX_WATCH_S
+        since_ns = int((now - _MAX_START_S) * 1e9)
         while self._clock.monotonic() < until_s:
             await self._clock.sleep(INTERVAL_S)
             if tracked.process is not Process.RUNNING or tracked.status.pid != pid:

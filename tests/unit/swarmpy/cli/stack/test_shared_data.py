@@ -154,7 +154,7 @@ async def test_a_service_outside_a_stack_keeps_its_image_volume_until_it_is_remo
     assert f"use `--mount-add type=volume,src={first.source},dst=/data`" in out
     spec = replace(shop.service("db").spec, labels={STACK_LABEL: "shop"})
     error = await expect_error(shop.api.admin.services.update(shop.service("db"), spec))
-    assert "would lose its image volumes" in error.message
+    assert ("its data is in" if mount else "would lose its image volumes") in error.message
     await shop.run(f"{UPDATE} --mount-add type=volume,src={first.source},dst=/data db")
 
     await shop.run("service rm db")
