@@ -60,6 +60,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "growth": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "install": {"sshd": "openssh-server"},
+    "kept_files": {"busybox": "busybox-static", "dockerd": "docker.io", "docker-compose": "docker-compose"},
     "lost_worker": {"nginx": "nginx-light", "haproxy": "haproxy"},
     "mesh_conversion": {"nginx": "nginx-light", "haproxy": "haproxy", "wg": "wireguard-tools"},
     "lossy_links": {"nft": "nftables"},

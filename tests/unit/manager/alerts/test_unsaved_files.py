@@ -4,14 +4,17 @@ from functools import partial
 
 import pytest
 
+from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
 from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.model import features
 from swarmpy.model.cluster.node import Node, NodeSpec
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.states import NodeState
-from swarmpy.model.storage.unsaved_files import UnsavedFiles
+from swarmpy.model.storage.unsaved_files import MAX_RESCUED_BYTES, MAX_RESCUES, UnsavedFiles
 from swarmpy.model.workload.service import Service
 from tests.support.api import api as control_api
 from tests.support.api import set_feature_level
@@ -55,3 +58,35 @@ async def test_acknowledged_paths_are_not_reported_for_later_tasks(api):
 async def test_an_alert_does_not_end_before_the_nodes_have_reported(api, known):
     assert "unsaved_files/s" in find_issues(api.store.view(), known, 0).undecided
     assert "unsaved_files/s" not in find_issues(api.store.view(), reports(), 0).undecided
+
+
+def rescue(name, size_bytes=1, *, is_displaced=False):
+    return UnsavedFiles("web", name, (), ("/a",), f"web_rescued-{name}", size_bytes, is_displaced)
+
+
+async def test_each_rescue_of_a_moved_replica_is_acknowledged_by_itself(api):
+    await set_feature_level(api, features.LEVEL)
+    first, second = rescue("t1", is_displaced=True), rescue("t2", is_displaced=True)
+    assert await api.store.update(partial(acknowledge_data, "web", reports(first))) == [
+        "the rescued volume web_rescued-t1"
+    ]
+    assert issues(api, first) == []
+    (issue,) = issues(api, first, second)
+    assert "web_rescued-t2" in issue.fix and "web_rescued-t1" not in issue.fix
+
+
+@pytest.mark.parametrize("sizes", [[MAX_RESCUED_BYTES - 1, 1], [0] * MAX_RESCUES])
+async def test_a_deploy_is_refused_until_large_rescues_are_acknowledged(api, sizes):
+    def check(*files):
+        check_rescue_limit(api.store.view(), reports(*files), api.store.view().all(SERVICES))
+
+    await set_feature_level(api, features.LEVEL)
+    await api.store.update(partial(acknowledge_data, "web", reports(rescue("t"))))
+    rescues = [rescue(f"t{number}", size) for number, size in enumerate(sizes)]
+    check(*rescues[1:])
+    assert issues(api, *rescues[1:]) == []
+    with pytest.raises(SwarmError, match=r"the limit is .*swarmpy service acknowledge web"):
+        check(*rescues)
+    assert "its deploys are refused" in issues(api, *rescues)[0].cause
+    await api.store.update(partial(acknowledge_data, "web", reports(*rescues)))
+    check(*rescues)
