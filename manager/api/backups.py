@@ -192,11 +192,12 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
-        if await self._store.update(partial(_accept_narrowings, volume)):
+        has_diverged = (stored := view.get(BACKUPS, volume)) is not None and stored.has_diverged
+        if not has_diverged and await self._store.update(partial(_accept_narrowings, volume)):
             return pb.BackupsResponse()
         view = self._store.view()
-        await self._choose_histories(volume, target_of_volume(view, volume, request.target).name)
-        if not volume:
+        chosen = await self._choose_histories(volume, target_of_volume(view, volume, request.target).name)
+        if not volume or volume in chosen:  # one decision at a time: this must not also accept shrunk data
             return pb.BackupsResponse()
         if (covered := _covered_volume(view, volume)) is None or covered.service is None:
             raise not_found(f"volume {volume} is not in any service's backups: see `swarmpy backup ls`")
@@ -215,8 +216,12 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         await self._store.update(change, request_id=request_id)
         return pb.BackupsResponse()
 
-    async def _choose_histories(self, volume: str, target_name: str) -> None:
-        """Choose this swarm's backups over a clone's: those of its state, and of a volume unless that is empty."""
+    async def _choose_histories(self, volume: str, target_name: str) -> set[str]:
+        """Choose this swarm's backups over a clone's: those of its state, and of a volume unless that is empty.
+
+        Return the ids of the statuses that had two histories.
+        """
+        chosen = set()
 
         def settle(status_id: str, tx: Transaction) -> None:
             if (status := tx.get(BACKUPS, status_id)) is not None:
@@ -231,6 +236,8 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
             reader = reader_stamp(self._store.view(), status_id, target_name)
             if await choose_history(self._calls, repository, points, reader) or status.has_diverged:
                 await self._store.update(partial(settle, status_id))
+                chosen.add(status_id)
+        return chosen
 
     async def DeleteBackups(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
         view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)

@@ -113,6 +113,7 @@ class Histories:
         if (target := find_target(view, status.target)) is not None and not target.is_read_only:
             points = await self._calls.list_points(repository_access(unseal_access(view, target), status.volume))
             await self._store.update(partial(_store_history, status, short_id(new_id(os.urandom)), points))
+            _log.info("backup_history_begun", id=status_id, backups=len(points))
 
     def _current(self, status: BackupStatus) -> BackupStamp:
         """Return the stamp of a status with the time that has elapsed by now."""

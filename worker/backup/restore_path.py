@@ -23,7 +23,7 @@ from swarmpy.model.storage.backup_files import PathRestore, RestoredFiles
 from swarmpy.model.storage.volume import LOCAL
 from swarmpy.util.aio.cancellation import race, run_to_completion
 from swarmpy.util.clock import Clock
-from swarmpy.util.trees import remove_tree
+from swarmpy.util.trees import iter_names, remove_tree
 from swarmpy.worker.backup.confine import confined_to
 from swarmpy.worker.backup.restore import raise_when_full
 from swarmpy.worker.concurrency.fairness import run_tree_operation
@@ -89,7 +89,7 @@ class Placement:
         while pending:
             relative = pending.pop()
             is_above = len(relative.parts) < len(self._path.parts)
-            names = [self._path.parts[len(relative.parts)]] if is_above else os.listdir(self._source / relative)  # noqa: PTH208
+            names = [self._path.parts[len(relative.parts)]] if is_above else list(iter_names(self._source / relative))
             with _opened(self._data, relative) as directory:
                 units = ([relative / name for name in unit] for unit in _units(self._source / relative, names))
                 pending += [unit[0] for unit in units if self._plan_unit(directory, unit)]
