@@ -130,8 +130,7 @@ class NodeNetworks:
         self._withdrawn: set[str] = set()
         self._thread = NetworkThread(self._open, clock)
         self._repair_needed = asyncio.Event()
-        self._ipv6_check_needed = asyncio.Event()
-        self._has_confined = asyncio.Event()
+        self._ipv6_check_needed, self._has_confined = asyncio.Event(), asyncio.Event()
         self._dnat_record_path = config.state_dir / "run" / FORWARDED_PORTS_FILE
         address = str(config.data_address)
         self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)

@@ -41,6 +41,13 @@ async def test_a_full_disk_names_the_largest_tasks_and_volumes():
     assert issue.cause.endswith("the largest: volume data of db.1 (900MiB), web.1 (1MiB)")
 
 
+async def test_a_full_disk_names_the_removed_volumes_that_are_still_kept():
+    removed = DiskConsumer("db.removed-until-20270115T080000Z", 1024, 1)
+    (issue,) = (await find_in(disk=DiskSample("/", 90, 100, 0.5, CONSUMERS, (removed,)))).issues
+    assert issue.cause.endswith(f"removed volumes that are still kept: {removed.name} (1KiB)")
+    assert "`swarmpy volume rm --node node1 VOLUME`" in issue.fix
+
+
 async def test_a_shortage_of_inodes_names_those_with_the_most_files():
     (issue,) = (await find_in(disk=DiskSample("/", 10, 100, 0.99, CONSUMERS))).issues
     assert (issue.summary, issue.severity) == ("node node1 has used 99% of its disk's inodes", "critical")

@@ -41,6 +41,13 @@ def test_no_run_starts_before_it_is_due() -> None:
     assert start_due_run(msgspec.structs.replace(job(), spec=ServiceSpec(name="web")), NEXT_AT) is None
 
 
+def test_a_drill_skips_its_runs_and_does_not_make_up_for_them() -> None:
+    after = start_due_run(job(), NEXT_AT + MINUTE, is_drill=True)
+    assert after is not None and not after.runs
+    assert after.timetable.message == "2 runs skipped: this swarm was a drill at the time"
+    assert start_due_run(after, NEXT_AT + MINUTE + 1) is None
+
+
 def test_times_missed_without_a_leader_start_one_run_and_are_counted() -> None:
     after = start_due_run(job(), NEXT_AT + 3 * MINUTE + 5)
     assert after is not None

@@ -271,6 +271,7 @@ async def test_only_a_drill_starts_without_alert_receivers(directory: Path, is_d
     give(directory, msgspec.structs.replace(RESTORE, is_drill=is_drill))
     run(directory, who=identity("n9"))
     assert len(opened(directory)[0].state.rows(ALERT_RECEIVERS)) == receivers
+    assert [cluster.is_drill for cluster in opened(directory)[0].state.rows(CLUSTERS).all()] == [is_drill]
 
 
 async def test_a_restored_swarm_repeats_no_transfer(directory: Path) -> None:

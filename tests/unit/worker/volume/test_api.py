@@ -137,5 +137,5 @@ async def test_only_a_stacks_own_named_volumes_are_listed_and_removed(node: Node
     for name in ("shared", "shop_eu_db", "shop_external", "shop_anonymous"):
         with pytest.raises(SwarmError, match="there is no volume"):
             await node.api.remove_of_stack("shop", "shop_", name)
-    await node.api.remove_of_stack("shop", "shop_", "shop_db")
+    await node.api.remove_of_stack("shop", "", "shop_db")
     assert len(node.volumes.list()) == 4
