@@ -55,6 +55,7 @@ nav:
           - reference/users.md
           - reference/user-port.md
           - reference/deployers.md
+          - reference/data-protection.md
           - reference/sso.md
           - reference/audit.md
       - Services:

@@ -209,7 +209,9 @@ class UnsavedFileTracker:
         expired = choose_expired(await run_tree_operation(with_digests, self._catalog.local, self._rescues or ()))
         for rescue in expired:
             _log.warning("rescued_files_expired", volume=rescue.files.volume)
-            await self._catalog.remove(rescue.files.volume, gives_up_data=False)
+            # A deployer can acknowledge a rescue, whereas a repeated one has a copy.
+            remove = self._catalog.discard if rescue.files.is_acknowledged else self._catalog.remove
+            await remove(rescue.files.volume, gives_up_data=False)
         if expired:
             await self._refresh()
 

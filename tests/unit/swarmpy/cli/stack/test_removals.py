@@ -141,7 +141,7 @@ async def test_a_misspelled_key_keeps_the_backups_or_is_refused(project):
         (ROUTED, "services: {api: {image: api}}", "--prune", "route a.example of shop_web"),
         (ROUTED, "services: {api: {image: api}}", "", None),
         (ROUTED, ROUTED.replace("  web:", "  api:"), "--prune", None),
-        (BACKED_UP, BACKED_UP.replace("{db:", "{postgres:", 1).replace("  db:", "  postgres:", 1), "--prune", None),
+        (BACKED_UP, BACKED_UP.replace("  db:", "  postgres:"), "--prune", None),
         (BACKED_UP, BACKED_UP.replace('"@daily"', "none"), "", "the backup schedule of shop_db"),
         (
             "services: {web: {image: a, ports: ['8080:80', '8081:81']}}",
