@@ -45,7 +45,7 @@ COMMAND_LINES = (
     --placement-pref spread=node.labels.zone --placement-strategy binpack --volume-affinity require
     --route a.example/api:81,strip-prefix,redirect-from=b.example,allow=10.0.0.0/8,basic-auth=key,hsts,timeout=5s
     --route c.example:81,maintenance,sticky,scheme=https,http2=false,keep-redirects --tls secret:key
-    --route 'd.example:81,request-header=A:b,response-header=C:,compress,redirect=/a /b 301,rate-limit=5/m'
+    --route 'd.example:81,http2=true,request-header=A:b,response-header=C:,compress,redirect=/a /b 301,rate-limit=5/m'
     --route e.example:81,error-page=site,maintenance-page=site,forward-auth=login:80/check,auth-header=User
     --log-driver local --log-opt max-size=1m web:1 --verbose
     """,
@@ -89,7 +89,8 @@ services:
                  allow: [10.0.0.0/8], basic_auth: key, hsts: true, timeout: 5s, maintenance: true,
                  sticky: true, scheme: https, http2: false, keep_redirects: true, request_headers: {A: b},
                  response_headers: {C: null}, compress: true, redirects: [/api/a /b 301], rate_limit: 5/m,
-                 error_page: site, maintenance_page: site, forward_auth: "shop:80/check", auth_headers: [User]}]},
+                 error_page: site, maintenance_page: site, forward_auth: "shop:80/check", auth_headers: [User]},
+                {host: d.example, port: 81, http2: true}]},
      deploy: {
        replicas: 3, labels: {a: b}, update_config: *rollout, rollback_config: *rollout,
        restart_policy: {condition: on-failure, delay: 2s, max_attempts: 3, window: 1m},

@@ -51,8 +51,8 @@ class ChildProcess:
     """Keeps one process running while it is wanted. `on_gone` is called each time the process exits.
 
     `run_path` returns the path of a file in `run/`. `<name>.pid` identifies the running process for a later supervisor,
-    and `<name>.error` holds its message if it exited with status 78. `stderr` is the path of a FIFO for its standard
-    error; by default it inherits ours. `niceness` is set if this process has the permission.
+    and `<name>.error` holds its message if it exited with status 78. `stdout` and `stderr` are the paths of FIFOs for
+    its output; by default it inherits ours. `niceness` is set if this process has the permission.
 
     A program without a path is looked up at each start. A running process is therefore left alone while its program is
     missing or has moved, and one that cannot start is retried until its program is installed again.
@@ -69,6 +69,7 @@ class ChildProcess:
         run_path: Callable[[str], str],
         wall: Callable[[], float],
         on_gone: Callable[[], None],
+        stdout: str | None = None,
         stderr: str | None = None,
         niceness: int | None = None,
     ) -> None:
@@ -83,7 +84,7 @@ class ChildProcess:
         self._run_path = run_path
         self._wall_clock = wall
         self._on_exit = on_gone
-        self._stderr = stderr
+        self._stdout, self._stderr = stdout, stderr
         self._niceness = niceness
         self._forked: ForkedChild | None = None  # None for a reattached process
         self._pidfd = -1
@@ -112,6 +113,22 @@ class ChildProcess:
         self._should_run = True
         if not self.alive:
             self._start()
+
+    def start_once(self) -> None:
+        """Start the process, and do not restart it."""
+        self._start()
+        if not self.alive:
+            self.stop()
+
+    def rename(self, name: str, argv: Sequence[str]) -> None:
+        """Give the running process another name, and the command line with which it would be restarted."""
+        old_path, path = self._run_path(f"{self.name}.pid"), self._run_path(f"{name}.pid")
+        self.name, self._argv = name, list(argv)
+        try:
+            os.rename(old_path, path)
+            write_in_place(path, json.dumps({"pid": self.pid, "start_time": self._start_time, "argv": argv}).encode())
+        except OSError as error:
+            log_line(f"swarmpyd: cannot write the PID file of {name}: {error.strerror}", "error")
 
     def stop(self) -> None:
         """Stop the process with SIGTERM, then SIGKILL after 10 s, and do not restart it."""
@@ -201,7 +218,7 @@ class ChildProcess:
         with contextlib.suppress(OSError):
             os.unlink(self._run_path(f"{self.name}.error"))
         try:
-            program = ProgramSpec(self._resolve_command(), self._environment, stderr=self._stderr)
+            program = ProgramSpec(self._resolve_command(), self._environment, stdout=self._stdout, stderr=self._stderr)
             program.oom_score_adj = oom_score.read(os.getpid()) or None
             forked = self._spawner.fork(program)
             try:
@@ -301,11 +318,11 @@ class ChildProcess:
         if self.state == STOPPING:
             return
         self.state = STOPPING
-        self._signal(signal.SIGTERM)
+        self.send_signal(signal.SIGTERM)
         self._cancel_timer()
-        self._timer = self._loop.call_later(STOP_GRACE_S, lambda: self._signal(signal.SIGKILL))
+        self._timer = self._loop.call_later(STOP_GRACE_S, lambda: self.send_signal(signal.SIGKILL))
 
-    def _signal(self, signum: int) -> None:
+    def send_signal(self, signum: int) -> None:
         with contextlib.suppress(ProcessLookupError, PermissionError):
             syscalls.pidfd_send_signal(self._pidfd, signum)
 

@@ -18,13 +18,22 @@ PROXY_PROTOCOL_CONFIG = "proxy/haproxy.cfg"
 PROXY_PROTOCOL_SOCKET = "proxy/api.sock"
 """The runtime API socket of the second HAProxy, which serves the ports that use the PROXY protocol."""
 OUTPUT = "haproxy.output"
+REQUESTS = "haproxy.requests"
+"""The FIFO in `run/` to which HAProxy logs requests. The worker reads it; meanwhile the lines wait in the pipe."""
+SUCCESSOR_DIRECTORY = "n"
+"""The directory of a successor's files, next to the configuration file. Its name is short, as it holds sockets."""
+REPLACE_REQUEST = "replace"
+"""A file next to the configuration file that asks the worker to replace HAProxy."""
+FINISH_LIMIT_S = 3600
+"""How long a replaced HAProxy may take to finish its downloads and WebSockets."""
 NOISE_MARKERS = (
     *(b"[NOTICE] ", b" : Server ", b"has no server available", b"no SSL certificate specified"),
+    *(b" stopped (cumulated conns", b"Stopping frontend ", b"Stopping backend "),
     *(b"': aborting Lua processing on expired timeout", b"': yield not allowed"),
 )
 """Substrings that identify HAProxy's routine log lines.
 
-HAProxy prints these lines when it starts, when a task changes, and when a waiting client disconnects.
+HAProxy prints these lines when it starts or is replaced, when a task changes, and when a waiting client disconnects.
 """
 ENVIRONMENT = {"MALLOC_TRIM_THRESHOLD_": str(32 * 1024 * 1024)}
 """Environment variables that keep glibc from returning HAProxy's freed memory to the kernel.

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import signal
@@ -17,6 +18,7 @@ from swarmpy.daemon.descriptor_store import DescriptorStore
 from swarmpy.daemon.full_disk import unmount_run_directory
 from swarmpy.daemon.handover import SOCKET as HANDOVER_SOCKET
 from swarmpy.daemon.handover import SocketHandoverSender, take_over
+from swarmpy.daemon.haproxy_runner import HaproxyRunner
 from swarmpy.daemon.installation import WATCHDOG_MODULE, find_installation
 from swarmpy.daemon.node_address import address_family
 from swarmpy.daemon.notify import ReadinessNotifier, notify
@@ -60,7 +62,6 @@ PERSISTENT_CHILDREN = (TASKHOST, CONTAINERD)  # keep running when the supervisor
 _USE_DATA_ADDRESS = (DATAPLANE, WORKER)
 _USE_ADDRESSES = (*_USE_DATA_ADDRESS, MANAGER, API)
 _HAPROXY_CONFIGS = {HAPROXY: haproxy.CONFIG, PROXY_PROTOCOL_HAPROXY: haproxy.PROXY_PROTOCOL_CONFIG}
-_PROGRAM_ENVIRONMENTS = {**dict.fromkeys(_HAPROXY_CONFIGS, haproxy.ENVIRONMENT), WIREGUARD: wireguard_go.ENVIRONMENT}
 EX_TEMPFAIL = 75  # the exit status that asks systemd for a restart
 
 
@@ -176,42 +177,57 @@ class Supervisor:
         self._server = LineServer(loop, state.run(SOCKET), self._handle)
         self._runtime = runtime
         self._containerd_stderr = open_forwarder(loop, state.run("containerd.output")) if runtime.argv else None
-        self._commands = table
-        environment = child_environment(os.environ)
-        variables = {CONTAINERD: {"PATH": runtime.path}, **_PROGRAM_ENVIRONMENTS}
-        fifos = {CONTAINERD: self._containerd_stderr.path if self._containerd_stderr else None}
-        fifos |= dict.fromkeys(_HAPROXY_CONFIGS, state.run(haproxy.OUTPUT))
-
-        def child(name: str) -> ChildProcess:
-            return ChildProcess(
-                name,
-                self._command_line(name),
-                environment | variables.get(name, {}),
-                loop=loop,
-                spawner=spawner,
-                run_path=state.run,
-                wall=wall,
-                on_gone={API: self._on_api_exit, DATAPLANE: self._on_dataplane_exit}.get(name, self._on_child_exit),
-                stderr=fifos.get(name),
-                niceness=wireguard_go.NICENESS if name == WIREGUARD else None,
-            )
-
-        self._children = {name: child(name) for name in PROCESSES}
+        self._commands, self._spawner = table, spawner
+        self._environment = child_environment(os.environ)
+        self._children = {name: self._new_child(name) for name in PROCESSES}
         self._haproxy_stderr: StderrForwarder | None = None
-        self._haproxies = [child(name) for name in _HAPROXY_CONFIGS]
-        self._wireguard = child(WIREGUARD)
-        self._container_shutdown_helper = child(CONTAINER_SHUTDOWN)
+        self._haproxies = {
+            name: HaproxyRunner(name, state.run(config), self._new_haproxy, loop, wall)
+            for name, config in _HAPROXY_CONFIGS.items()
+        }
+        self._wireguard = self._new_child(WIREGUARD)
+        self._container_shutdown_helper = self._new_child(CONTAINER_SHUTDOWN)
         self._api = ApiSockets(loop, self._children[API], state.run(TASKHOST_SOCKET))
         self._api.open(api_sockets)
         for signum in (signal.SIGTERM, signal.SIGINT):
             loop.on_signal(signum, lambda: self._stop(tasks=self._stop_tasks))
         loop.on_signal(signal.SIGCHLD, self._reap)
 
+    def _new_child(self, name: str) -> ChildProcess:
+        variables = {CONTAINERD: {"PATH": self._runtime.path}, WIREGUARD: wireguard_go.ENVIRONMENT}
+        return ChildProcess(
+            name,
+            self._command_line(name),
+            self._environment | variables.get(name, {}),
+            loop=self._loop,
+            spawner=self._spawner,
+            run_path=self._state.run,
+            wall=self._wall_clock,
+            on_gone={API: self._on_api_exit, DATAPLANE: self._on_dataplane_exit}.get(name, self._on_child_exit),
+            stderr=self._containerd_stderr.path if name == CONTAINERD and self._containerd_stderr else None,
+            niceness=wireguard_go.NICENESS if name == WIREGUARD else None,
+        )
+
+    def _new_haproxy(self, name: str, argv: list[str]) -> ChildProcess:
+        return ChildProcess(
+            name,
+            argv,
+            self._environment | haproxy.ENVIRONMENT,
+            loop=self._loop,
+            spawner=self._spawner,
+            run_path=self._state.run,
+            wall=self._wall_clock,
+            on_gone=self._on_haproxy_exit,
+            stdout=self._state.run(haproxy.REQUESTS),
+            stderr=self._state.run(haproxy.OUTPUT),
+        )
+
+    def _haproxy_children(self) -> list[ChildProcess]:
+        return [child for runner in self._haproxies.values() for child in runner.children]
+
     def _command_line(self, name: str) -> list[str]:
         if name == CONTAINERD:
             return list(self._runtime.argv)
-        if name in _HAPROXY_CONFIGS:
-            return haproxy.command_line(self._state.run(_HAPROXY_CONFIGS[name]))
         if name == WIREGUARD:
             return wireguard_go.command_line(self._state.run(wireguard_go.DEVICE_FILE))
         node = self._state.node
@@ -235,29 +251,30 @@ class Supervisor:
             elif name == WORKER and is_listening(self._state.run(NODE_SOCKET)):
                 self._readiness.on_worker_ready()  # the worker reported readiness to the previous supervisor
 
-        for child in self._haproxies:
-            child.reattach(any_command=False)
+        for runner in self._haproxies.values():
+            runner.reattach()
         self._sync_haproxy()
         self._wireguard.reattach(any_command=True)
         self._sync_wireguard()
         self._api.watch()
-        for child in (*self._children.values(), *self._haproxies, self._wireguard):
+        for child in (*self._children.values(), *self._haproxy_children(), self._wireguard):
             # Protect the children from the OOM killer, except the task host. A task host from release 0.5.0 would let
             # its tasks inherit the protection.
             if child.alive and child.name != TASKHOST:
                 oom_score.protect(child.pid)
 
-    def _sync_haproxy(self) -> None:
-        """Start, restart or stop each HAProxy to match its configuration file."""
-        for child in self._haproxies:
-            if not (argv := self._command_line(child.name)):
-                child.stop()
-                continue
-            if self._haproxy_stderr is None:
-                output = self._state.run(haproxy.OUTPUT)
-                self._haproxy_stderr = open_forwarder(self._loop, output, haproxy.NOISE_MARKERS)
-            child.set_command(argv)
-            child.ensure_running()
+    def _sync_haproxy(self, name: str = "") -> None:
+        """Start, restart or stop the named HAProxy, or each, to match its configuration file."""
+        for runner in (runner for key, runner in self._haproxies.items() if name in ("", key)):
+            if runner.is_configured:
+                self._open_haproxy_output()
+            runner.sync()
+
+    def _open_haproxy_output(self) -> None:
+        if self._haproxy_stderr is None:
+            self._haproxy_stderr = open_forwarder(self._loop, self._state.run(haproxy.OUTPUT), haproxy.NOISE_MARKERS)
+        with contextlib.suppress(OSError):  # it exists, or HAProxy's start reports that it is missing
+            os.mkfifo(self._state.run(haproxy.REQUESTS), 0o600)
 
     def _sync_wireguard(self) -> None:
         """Start or stop wireguard-go, as the worker has requested. A running wireguard-go is never restarted."""
@@ -278,6 +295,11 @@ class Supervisor:
 
     def _on_dataplane_exit(self) -> None:
         self._sockets.mark_all_unclaimed()
+        self._on_child_exit()
+
+    def _on_haproxy_exit(self) -> None:
+        for runner in self._haproxies.values():
+            runner.forget_exited()
         self._on_child_exit()
 
     def _on_api_exit(self) -> None:
@@ -348,6 +370,11 @@ class Supervisor:
                 self._reject_if_stopping()
                 self._change_children(request)
                 request.respond_ok()
+            case "replace_haproxy":
+                self._reject_if_stopping()
+                if (runner := self._haproxies.get(request.get_str("process"))) is None:
+                    raise RequestError("not_found", f"the HAProxy processes are {', '.join(self._haproxies)}")
+                runner.handle(request)
             case "switch" | "exit_for_restart":
                 self._stop_for_restart(request)
             case "shutdown":
@@ -364,14 +391,14 @@ class Supervisor:
             case "set_mesh_addr":
                 self._set_mesh_addr(request.get_str("address", longest=64) if request.has("address") else "")
             case "sync_haproxy":
-                self._sync_haproxy()
+                self._sync_haproxy(request.get_str("process", ""))
             case "sync_wireguard":
                 self._sync_wireguard()
             case "restart":
                 self._restart(request.get_str("process"))
 
     def _status(self) -> dict[str, object]:
-        optional = (*self._haproxies, self._wireguard)
+        optional = (*(runner.current for runner in self._haproxies.values()), self._wireguard)
         children = self._children | {child.name: child for child in optional if child.state != STOPPED}
         return {
             "pid": os.getpid(),
@@ -457,7 +484,7 @@ class Supervisor:
         child.restart()
 
     def _restart_haproxy(self) -> None:
-        if not (configured := [child for child in self._haproxies if self._command_line(child.name)]):
+        if not (configured := [runner.current for runner in self._haproxies.values() if runner.is_configured]):
             raise RequestError("failed", "this node serves no routes, so it runs no HAProxy")
         for child in configured:
             child.restart()
@@ -468,7 +495,8 @@ class Supervisor:
 
     def _reap(self) -> None:
         """Reap every child that has exited. Record the exits of orphaned tasks, since a task host may ask for them."""
-        children = (*self._children.values(), *self._haproxies, self._wireguard, self._container_shutdown_helper)
+        helpers = (self._wireguard, self._container_shutdown_helper)
+        children = (*self._children.values(), *self._haproxy_children(), *helpers)
         ours = {child.pid: child for child in children if child.alive}
         while True:
             try:
@@ -505,7 +533,7 @@ class Supervisor:
         self._api.release(for_good=tasks)
         # Leave wireguard-go running. It carries the tasks' traffic until they have stopped and its device is deleted.
         self._wireguard.disable_restart()
-        for child in self._haproxies:
+        for child in self._haproxy_children():
             if tasks:
                 child.stop()
             else:
@@ -536,7 +564,7 @@ class Supervisor:
             self._children[MANAGER].stop()
         if any(child.state != STOPPED for name, child in self._children.items() if name not in self._left_running):
             return
-        if self._stop_tasks and any(child.alive for child in self._haproxies):
+        if self._stop_tasks and any(child.alive for child in self._haproxy_children()):
             return
         if self._stop_tasks:
             containers = ContainerShutdown(

@@ -86,6 +86,12 @@ def parse_scheme(text: str) -> RouteFields:
     return {"backend_tls": text == "https"}
 
 
+def parse_http2(text: str) -> RouteFields:
+    """Parse the option `http2`: a boolean, or `auto` for the default, which depends on HAProxy's version."""
+    is_on = None if text in ("", "auto") else parse_bool(text)
+    return {"http2": is_on is not False, "prefers_http2": is_on is True}
+
+
 _OPTIONS: Final[Mapping[str, Callable[[Sequence[str]], RouteFields]]] = {
     "tls": lambda texts: parse_tls(texts[0]),
     "strip-prefix": lambda texts: {"strip_prefix": parse_bool(texts[0])},
@@ -97,7 +103,7 @@ _OPTIONS: Final[Mapping[str, Callable[[Sequence[str]], RouteFields]]] = {
     "maintenance": lambda texts: {"maintenance": parse_bool(texts[0])},
     "sticky": lambda texts: {"sticky": parse_bool(texts[0])},
     "scheme": lambda texts: parse_scheme(texts[0]),
-    "http2": lambda texts: {"http2": parse_bool(texts[0])},
+    "http2": lambda texts: parse_http2(texts[0]),
     "keep-redirects": lambda texts: {"keep_redirects": parse_bool(texts[0])},
     "request-header": lambda texts: {"request_headers": tuple(map(route_options.parse_header, filter(None, texts)))},
     "response-header": lambda texts: {"response_headers": tuple(map(route_options.parse_header, filter(None, texts)))},

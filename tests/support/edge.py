@@ -31,6 +31,7 @@ from swarmpy.worker.edge.controller import EdgeController
 from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi
+from tests.support.haproxy_supervisor import ProcessSupervisor
 from tests.support.ports import free_port
 
 LOCALHOST: Final = "127.0.0.1"
@@ -167,20 +168,20 @@ class EdgeRig:
         self.local_sources: list[IPv4Network] = []
         self._data_addr = data_addr
         self.http_port, self.https_port = free_port(), free_port()
-        self.haproxy: asyncio.subprocess.Process | None = None
+        config = haproxy.PROXY_PROTOCOL_CONFIG if proxy_protocol else haproxy.CONFIG
+        self.supervisor = ProcessSupervisor(directory / "run" / config)
         self.saved_endpoints = EndpointsUpdate(revision=0, complete=True)
         self.clock = SkippingClock()
         self.new_rules = True
         self.woken: list[str] = []
         self.service = ServiceEndpoint("web", "web")
         self.directory = directory
-        self._argv: list[str] = []
         self._revision = 0
         self.controller = self._new_controller()
         self._running = asyncio.create_task(self.controller.run())
 
     def _new_controller(self) -> EdgeController:
-        process = HaproxyProcess(self.directory, [LOCALHOST], self.sync, proxy_protocol=self._proxy_protocol)
+        process = HaproxyProcess(self.directory, [LOCALHOST], self.supervisor, proxy_protocol=self._proxy_protocol)
         api, state_path = RuntimeApi(process.admin_socket), self.directory / "routes"
         controller = EdgeController(
             process,
@@ -196,19 +197,12 @@ class EdgeRig:
         controller.reset(lambda: None)
         return controller
 
-    async def sync(self) -> None:
-        config = haproxy.PROXY_PROTOCOL_CONFIG if self._proxy_protocol else haproxy.CONFIG
-        argv = haproxy.command_line(str(self.directory / "run" / config))
-        if argv != self._argv:
-            await self.kill_haproxy()
-            self._argv = argv
-            self.haproxy = await asyncio.create_subprocess_exec(*argv) if argv else None
+    @property
+    def haproxy(self) -> asyncio.subprocess.Process | None:
+        return self.supervisor.current
 
     async def kill_haproxy(self) -> None:
-        if self.haproxy is not None:
-            self.haproxy.kill()
-            await self.haproxy.wait()
-        self.haproxy, self._argv = None, []
+        await self.supervisor.kill()
 
     async def stop_controller(self) -> None:
         self._running.cancel()

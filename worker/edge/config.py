@@ -9,6 +9,7 @@ from string import Template
 from typing import Final, NamedTuple
 
 from swarmpy.daemon import haproxy
+from swarmpy.model.logs.requests import SLOW_REQUEST_S
 from swarmpy.model.networking.endpoints import WAKE_CLIENTS_PER_S, WAKE_TIMEOUT_S
 from swarmpy.model.networking.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB
 from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES
@@ -34,10 +35,24 @@ JAIL_DIRECTORY: Final = "jail"
 AUTH_SOCKET: Final = "auth.sock"
 WAKE_SOCKET: Final = "wake.sock"
 RELAY_BACKEND: Final = "relay"
+_SECOND_PASS_BACKEND: Final = "second_pass"
+STATIC_BACKENDS: Final = (RELAY_BACKEND, _SECOND_PASS_BACKEND)
+"""The backends whose servers are part of the configuration, and are not tasks."""
+POOL_NAME_OPTIONS: Final = (
+    "pool-conn-name",
+    "var(txn.attempt,0),add(1),set-var(txn.attempt),concat(/,txn.host),concat(/,txn.unique)",
+)
+"""Server options that let requests share a connection only if their attempt's number, host and `txn.unique` are equal.
+
+The host is the server name in TLS.
+"""
+POOL_NAME_MARKER: Final = "named-connections"
+"""The description of an HAProxy whose servers need `POOL_NAME_OPTIONS`. Those added at run time do not inherit them."""
+NEW_RULES_MARKER: Final = "expose-fd listeners"  # COMPAT(0.10.0): the last release's configuration lacks this text
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _BUFFER_MARGIN_KIB: Final = 8  # for the headers that rules add, and for HAProxy's index of the message
-_TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn h2,http/1.1"
+_TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn "
 
 # Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
 # match the worker's code.
@@ -149,6 +164,7 @@ def render_config(
     large_headers: bool = True,
     public_https_port: int = 0,
     new_rules: bool = True,
+    admin_socket: str = ADMIN_SOCKET,
 ) -> str:
     """Return the configuration. Its paths are relative to HAProxy's working directory.
 
@@ -166,14 +182,15 @@ def render_config(
         | _field_fetches("guard", "var(txn.guard_options)", RouteOptions._fields, "|")
         | _field_fetches("server", "srv_name", ServerName._fields, ":")
         | option_rules.placeholders(JAIL_DIRECTORY, user)
+        | _request_settings(user)
         | {f"{name}_table": table for name, table in COUNTER_TABLES._asdict().items()},
         jail=f"uid {user[0]}\n    gid {user[1]}\n    chroot {JAIL_DIRECTORY}" if user else "",
-        admin_socket=ADMIN_SOCKET,
+        admin_socket=admin_socket,
         connections=connections,
         open_files=3 * connections + _RESERVED_FILES,
         client_connections=connections // _MAX_CLIENT_SHARE,
         is_behind_relay=int(bool(public_https_port)),
-        binds="\n    ".join(_binds_behind_relay(user) if public_https_port else map(_bind_line, listeners)),
+        binds="\n    ".join(_bind_lines(listeners, user, is_behind_relay=bool(public_https_port), new_rules=new_rules)),
         https_port="" if https_port == 443 else f":{https_port}",
         client_timeout_ms=CLIENT_TIMEOUT_S * 1000,
         grpc_timeout_ms=GRPC_TIMEOUT_S * 1000,
@@ -231,16 +248,31 @@ def _render_relay(listeners: Sequence[Listener], connections: int, *, is_jailed:
     )
 
 
-def _binds_behind_relay(user: tuple[int, int] | None) -> tuple[str, str]:
-    options = f"accept-proxy mode 600{f' uid {user[0]}' if user else ''}"
-    return (
-        f"bind unix@{JAIL_DIRECTORY}/http.sock {options}",
-        f"bind unix@{JAIL_DIRECTORY}/https.sock {options}{_TLS_OPTIONS}",
-    )
+def _request_settings(user: tuple[int, int] | None) -> dict[str, str]:
+    """Return the placeholders for the rules about repeated requests and the log."""
+    return {
+        "second_pass": _SECOND_PASS_BACKEND,
+        "jail_directory": JAIL_DIRECTORY,
+        "jail_path": "" if user else JAIL_DIRECTORY,
+        "private_socket": _private_socket_options(user),
+        "pool_name": " ".join(POOL_NAME_OPTIONS),
+        "pool_name_marker": POOL_NAME_MARKER,
+        "slow_ms": f"{SLOW_REQUEST_S * 1000:.0f}",
+    }
 
 
-def _bind_line(listener: Listener) -> str:
-    return _bind_address(listener) + (_TLS_OPTIONS if listener.tls else "")
+def _private_socket_options(user: tuple[int, int] | None) -> str:
+    return f"accept-proxy mode 600{f' uid {user[0]}' if user else ''}"
+
+
+def _bind_lines(
+    listeners: Sequence[Listener], user: tuple[int, int] | None, *, is_behind_relay: bool, new_rules: bool
+) -> list[str]:
+    tls = _TLS_OPTIONS + ('"$SWARMPY_ALPN"' if new_rules else "h2,http/1.1")
+    if not is_behind_relay:
+        return [_bind_address(listener) + (tls if listener.tls else "") for listener in listeners]
+    options = _private_socket_options(user)
+    return [f"bind unix@{JAIL_DIRECTORY}/http.sock {options}", f"bind unix@{JAIL_DIRECTORY}/https.sock {options}{tls}"]
 
 
 def _bind_address(listener: Listener) -> str:

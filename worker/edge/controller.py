@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
@@ -23,8 +24,9 @@ from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.admission import ADMISSION_MAPS, LocalSourceReader, desired_admission, plan_admission
 from swarmpy.worker.edge.config import COUNTER_TABLES
+from swarmpy.worker.edge.handover import Snapshot
 from swarmpy.worker.edge.health import RouteHealthCheck
-from swarmpy.worker.edge.maps import build_table, has_loaded_routes
+from swarmpy.worker.edge.maps import RouteTable, build_table, has_loaded_routes
 from swarmpy.worker.edge.plan import (
     HaproxyContents,
     Server,
@@ -34,8 +36,9 @@ from swarmpy.worker.edge.plan import (
     ready_ports,
     with_removed_routes,
 )
-from swarmpy.worker.edge.process import HaproxyProcess, Publisher
-from swarmpy.worker.edge.runtime_api import RuntimeApi, ServerStats
+from swarmpy.worker.edge.predecessors import Predecessor, Predecessors
+from swarmpy.worker.edge.process import HaproxyProcess, ProcessSettings, Publisher
+from swarmpy.worker.edge.runtime_api import Certificate, RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
 from swarmpy.worker.edge.state import EMPTY, EdgeState, apply_update, load_state, short_digest
 from swarmpy.worker.edge.traffic import RouteTraffic, route_counts_between, traffic_between
@@ -51,6 +54,7 @@ START_TIMEOUT_S: Final = 5.0
 SLOW_START_S: Final = 30.0
 """How long HAProxy may take to start, as on a busy machine that is booting, before that is reported as a problem."""
 SOCKET_RETRY_S: Final = 60.0
+REPLACE_RETRY_S: Final = 60.0
 ROUTE_REMOVAL_GRACE_S: Final = 0.25
 """How long requests that already matched a removed route get to reach its tasks. Other changes wait meanwhile."""
 DELETE_AFTER_S: Final = 60.0
@@ -63,6 +67,12 @@ A request that is between two retries still refers to its server, but is missing
 class _Reading(NamedTuple):
     at_s: float
     stats: dict[Server, ServerStats]
+
+
+class _FailedReplacement(NamedTuple):
+    settings: ProcessSettings
+    retry_at_s: float
+    problem: str
 
 
 class EdgeController:
@@ -103,7 +113,9 @@ class EdgeController:
         self._writer = BackgroundWriter()
         self._state = self._saved = None if state_path is None else load_state(state_path)
         self._revision = 0
-        self._table = build_table(self._state or EMPTY)
+        self._table = self._build_table(self._state or EMPTY)
+        self._predecessors = Predecessors(process.supervisor, self._state or EMPTY)
+        self._failed_replacement: _FailedReplacement | None = None
         self._endpoints = EndpointTable()
         self._has_endpoints = False
         self._unresponsive: frozenset[tuple[str, int]] = frozenset()
@@ -112,6 +124,7 @@ class EdgeController:
         self._is_stale = True
         self._loaded: EdgeState | None = None  # the state that HAProxy got last
         self._certificates: set[str] = set()
+        self._certificate_texts: dict[str, Certificate] = {}  # by name, for a successor
         self._rejected: dict[str, str] = {}  # the problem with each certificate that HAProxy refused, by name
         self._idle_since_s: dict[Server, float] = {}
         self._available_s = clock.monotonic()
@@ -146,10 +159,19 @@ class EdgeController:
     def set_state(self, new: EdgeState, revision: int) -> None:
         old = self._state or EMPTY
         if msgspec.structs.replace(new, certificates=old.certificates) != old:
-            self._table = build_table(new)
+            self._table = self._build_table(new)
         self._state, self._revision = new, revision
         self._is_stale = True
         self._wake.set()
+
+    def _build_table(self, state: EdgeState) -> RouteTable:
+        """Return the table for the rules that HAProxy runs, which are the old ones until it has been replaced."""
+        self._table_has_new_rules = self._process.has_new_rules
+        return build_table(msgspec.structs.replace(state, new_rules=self._process.has_new_rules))
+
+    def _follow_rules(self) -> None:  # COMPAT(0.10.0)
+        if self._table_has_new_rules != self._process.has_new_rules:
+            self._table, self._is_stale = self._build_table(self._state or EMPTY), True
 
     def on_session_start(self) -> None:
         """Forget the revision of the routes, which has no meaning in a new session."""
@@ -200,7 +222,10 @@ class EdgeController:
         if (stats := await self._read_stats()) is None:
             return () if self._contents is None else None
         before, self._traffic_reading = self._traffic_reading, _Reading(self._clock.monotonic(), stats)
-        return traffic_between(stats if before is None else before.stats, stats)
+        old = self._predecessors.active  # a service with open WebSockets is in use, whichever process has them
+        busy = {server: stats.get(server, ServerStats()) for server in old}
+        busy = {server: counters._replace(active=counters.active + old[server]) for server, counters in busy.items()}
+        return traffic_between(stats if before is None else before.stats, stats | busy)
 
     async def take_route_sample(self) -> RouteSample | None:
         """Return the responses by route since the previous call, or None if they are unknown.
@@ -248,7 +273,9 @@ class EdgeController:
     async def run(self) -> None:
         """Reconcile until cancelled. HAProxy keeps serving afterwards."""
         passwords, process = PasswordChecker(self._find_htpasswd), self._process
-        async with asyncio.TaskGroup() as group:
+        async with contextlib.AsyncExitStack() as stack:
+            stack.callback(self._predecessors.close)
+            group = await stack.enter_async_context(asyncio.TaskGroup())
             group.create_task(self._health.run())
             if self._read_local_sources is not None:
                 group.create_task(self._follow_local_sources())
@@ -297,8 +324,13 @@ class EdgeController:
             problems += await self._configure(state)
         try:
             if state is not None and self._process.is_listening:
-                busy = await self._drain(await self._reconcile())
+                contents = await self._reconcile()
                 await self._sync_admission(state)
+                if await self._replace(contents):
+                    contents = await self._reconcile()
+                await self._predecessors.poll(self._loaded or state)
+                busy = await self._drain(contents)
+                problems += [self._failed_replacement.problem] if self._failed_replacement else []
                 problems += self._rejected.values()
             else:
                 self._contents = None
@@ -312,6 +344,7 @@ class EdgeController:
                 revision = 0  # no routes are in effect yet
             else:
                 problems.append(f"{error.message}; swarmpyd's log has HAProxy's output")
+                problems += await self._restart_if_due()
         if (endpoints_revision, busy) != (self.applied, self.busy) and self._on_applied is not None:
             self.applied, self.busy = endpoints_revision, busy
             self._on_applied()
@@ -328,9 +361,51 @@ class EdgeController:
             )
         except SwarmError as error:
             return [f"cannot start or stop HAProxy: {error.message}"]
+        finally:
+            self._follow_rules()
         if self._process.configured != before:
             self._available_s, self._is_starting = self._clock.monotonic(), True
         return problems
+
+    async def _replace(self, contents: HaproxyContents) -> bool:
+        """Hand over to a new HAProxy with a copy of `contents`, if that is due. Return whether it was done."""
+        process, failed = self._process, self._failed_replacement
+        if (settings := process.replacement) is None:
+            self._failed_replacement = None
+            return False
+        if (
+            failed
+            and failed.settings == settings
+            and self._clock.monotonic() < failed.retry_at_s
+            and not process.is_requested
+        ):
+            return False
+        admission = {name: await self._api.read_map(name) for name in ADMISSION_MAPS}
+        known = self._certificate_texts | _wanted_certificates(self._state or EMPTY)
+        certificates = {name: known[name] for name in self._certificates if name in known}
+        old_state = None if process.has_new_rules else self._loaded or self._state
+        try:
+            pid, api = await process.replace(settings, Snapshot(contents, admission, certificates, self._source()))
+        except SwarmError as error:
+            problem = f"{error.message}; swarmpyd's log has HAProxy's output"
+            self._failed_replacement = _FailedReplacement(settings, self._clock.monotonic() + REPLACE_RETRY_S, problem)
+            return False
+        log.info("haproxy_replaced", old_pid=pid)
+        self._predecessors.add(pid, Predecessor(api, old_state))
+        self._contents = self._failed_replacement = None
+        self._traffic_reading = self._route_reading = _Reading(self._clock.monotonic(), {})  # the counters start again
+        self._follow_rules()
+        return True
+
+    async def _restart_if_due(self) -> list[str]:
+        """Restart an HAProxy that should be replaced, but does not respond. Return the problems."""
+        try:
+            if (settings := self._process.replacement) is not None:
+                await self._process.restart(settings)
+                self._available_s, self._is_starting = self._clock.monotonic(), True
+        except SwarmError as error:
+            return [f"cannot restart HAProxy: {error.message}"]
+        return []
 
     def _publishers(self, state: EdgeState) -> list[Publisher]:
         """Return the services that publish, on this node, a port that HAProxy needs for routes."""
@@ -404,17 +479,12 @@ class EdgeController:
 
     async def _sync_certificates(self, state: EdgeState) -> None:
         """Add new certificates before removing old ones, so that a renewed host always has one."""
-        # The ALPN protocols are part of a certificate's entry, so its name must change when they change.
-        http1_hosts = state.http1_hosts
-        wanted = {
-            f"{short_digest(host)}-{short_digest(pem)}{'-http1' if host in http1_hosts else ''}": host
-            for host, pem in state.certificates.items()
-        }
+        wanted = _wanted_certificates(state)
         self._rejected = {name: problem for name, problem in self._rejected.items() if name in wanted}
         for name in wanted.keys() - self._certificates - self._rejected.keys():
-            host = wanted[name]
+            host = wanted[name].host
             try:
-                await self._api.add_certificate(name, host, state.certificates[host], http2=host not in http1_hosts)
+                await self._api.add_certificate(name, wanted[name])
                 self._certificates.add(name)
             except SwarmError as error:
                 if error.code is Code.UNAVAILABLE:
@@ -425,6 +495,8 @@ class EdgeController:
             if name.partition("-")[0] not in without_replacement:
                 await self._api.remove_certificate(name)
                 self._certificates.remove(name)
+        known = self._certificate_texts | wanted
+        self._certificate_texts = {name: known[name] for name in self._certificates if name in known}
 
     async def _drain(self, contents: HaproxyContents) -> frozenset[str]:
         """Return the tasks that get no new requests but have some in flight. Delete long-unused HAProxy servers."""
@@ -436,7 +508,12 @@ class EdgeController:
         expired = {s for s, since_s in idle.items() if now_s - since_s > DELETE_AFTER_S and not contents.servers[s]}
         watched = expired.union(server for server in retired if server not in idle)
         stats = await self._api.read_stats({server.backend for server in watched})
-        active = {server for server in watched if stats.get(server, ServerStats()).active}
+        old_tasks = {server.task_id for server in self._predecessors.active}
+        active = {
+            server for server in watched if stats.get(server, ServerStats()).active or server.task_id in old_tasks
+        }
+        if self._predecessors.may_hide_requests:
+            active = watched - expired
         idle.update(dict.fromkeys(watched - active, now_s))
         if unused := [server for server in expired if not stats.get(server, ServerStats()).connections_in_use]:
             await self._api.delete_servers(unused)
@@ -461,6 +538,18 @@ class EdgeController:
         except (SwarmError, OSError) as error:
             return [f"routes will not survive a reboot without managers: {error}"]
         return []
+
+
+def _wanted_certificates(state: EdgeState) -> dict[str, Certificate]:
+    """Return the certificates by name. The protocols are part of a certificate's entry, so they are in its name too."""
+    http2_hosts = (host for route in state.routes.values() if route.spec.prefers_http2 for host in route.spec.hosts)
+    protocols = dict.fromkeys(http2_hosts, ("-http2", "h2,http/1.1"))
+    protocols |= dict.fromkeys(state.http1_hosts, ("-http1", "http/1.1"))
+    certificates = {}
+    for host, pem in state.certificates.items():
+        suffix, alpn = protocols.get(host, ("", ""))
+        certificates[f"{short_digest(host)}-{short_digest(pem)}{suffix}"] = Certificate(host, pem, alpn)
+    return certificates
 
 
 def _newly_avoided(before: HaproxyContents, after: HaproxyContents, endpoints: EndpointTable) -> list[Server]:

@@ -5,6 +5,7 @@
 | settings | `ready` or `cut_off`, `access_log`, `thumbprint` | |
 | trusted | a trusted proxy's network | |
 | allow | route ID, address length and a prefix of the address, in hex | |
+| ports | route ID | the port on which its tasks listen |
 | slots | route ID, and `ID/gzip` if it compresses | the number of its backends |
 | waiting | ID of a route without a ready task | the service's ID if it expects a task, or `1` |
 | latency | ID of a route whose rollout has a latency limit | the limit (ms) |
@@ -39,7 +40,7 @@ from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
 
-MAPS_BY_ROUTE_ID: Final = ("allow", "waiting", "latency", "sticky", "options", "slots")
+MAPS_BY_ROUTE_ID: Final = ("allow", "waiting", "latency", "sticky", "options", "ports", "slots")
 """The maps with a route ID among the `/`-separated parts of each key."""
 MAPS_BY_PATH: Final = ("guards", "routes")
 MAP_NAMES: Final = ("trusted", *MAPS_BY_ROUTE_ID, *MAPS_BY_PATH, "hosts", "settings")
@@ -87,6 +88,8 @@ def build_table(state: EdgeState) -> RouteTable:
     ):
         spec, key = route.spec, route.spec.address + "/"
         maps["routes"][key] = route_id
+        if state.new_rules:
+            maps["ports"][route_id] = str(spec.port)
         entries = option_entries(route, identity.get(route.service_id, ()))
         if any(options := _option_fields(route, entries)):
             maps["options"] |= entries | {route_id: "|".join(options if state.new_rules else options[:_OLD_FIELDS])}

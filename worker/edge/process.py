@@ -1,8 +1,9 @@
-"""The HAProxy process: its ports and files, and the requests that make swarmpyd start and stop it."""
+"""The HAProxy process: its ports and files, and the requests that make swarmpyd start, replace and stop it."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import errno
 import os
 import pwd
@@ -11,6 +12,7 @@ import resource
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -19,7 +21,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
 from swarmpy.daemon import haproxy
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import json_lines
 from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.deploys.adoption import SERVER_GUIDE
@@ -27,11 +29,14 @@ from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec
 from swarmpy.security.x509 import ROOT_LIFETIME_S, certificate_builder, load_root_key, new_key_pem
 from swarmpy.util.addresses import is_private_address
 from swarmpy.util.files import make_directory, write_atomic
-from swarmpy.worker.edge import config, option_rules
+from swarmpy.worker.edge import config, handover, option_rules
 from swarmpy.worker.edge.admission import ADMISSION_MAPS
 from swarmpy.worker.edge.config import Listener
+from swarmpy.worker.edge.handover import Snapshot, Supervisor
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.port_holders import PortHolders
+from swarmpy.worker.edge.runtime_api import HeldRuntimeApi
+from swarmpy.worker.edge.socket_lending import with_lent_listeners
 
 _NOBODY: Final = 65534
 _USER_PATTERN: Final = re.compile(r"^ *uid (\d+)\n *gid (\d+)$", re.MULTILINE)
@@ -40,7 +45,7 @@ _LISTENERS_FILE: Final = "listeners.json"
 
 
 class ProcessSettings(NamedTuple):
-    """The settings that only a restart of HAProxy can change. Without listeners, it does not run."""
+    """The settings that only a new HAProxy process can change. Without listeners, it does not run."""
 
     listeners: list[Listener]
     large_headers: bool
@@ -124,7 +129,6 @@ class HaproxyProcess:
 
     Args:
         addresses: the addresses to listen on.
-        sync: asks swarmpyd to start, restart or stop HAProxy to match the configuration file.
         source: the node's address, from which HAProxy connects to tasks outside a mesh.
         find_program_error: returns why the installed HAProxy would not start, if it would not.
         proxy_protocol: this is the second HAProxy, which serves only the ports with the PROXY protocol.
@@ -134,19 +138,22 @@ class HaproxyProcess:
         self,
         state_dir: Path,
         addresses: Sequence[str],
-        sync: Callable[[], Awaitable[None]],
+        supervisor: Supervisor,
         source: str = "",
         find_program_error: Callable[[], Awaitable[SwarmError | None]] | None = None,
         *,
         proxy_protocol: bool = False,
     ) -> None:
-        self._sync, self._source, self._find_program_error = sync, source, find_program_error
+        self.supervisor, self._source, self._find_program_error = supervisor, source, find_program_error
         self._addresses, self._proxy_protocol = addresses, proxy_protocol
         self._config_path = state_dir / "run" / (haproxy.PROXY_PROTOCOL_CONFIG if proxy_protocol else haproxy.CONFIG)
         self._directory = self._config_path.parent
         self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
+        self.has_new_rules = config.NEW_RULES_MARKER in self._read_config()  # COMPAT(0.10.0)
         self._configured: ProcessSettings | None = None  # the settings of the HAProxy that swarmpyd is known to run
+        self._successor: ProcessSettings | None = None  # the settings that await a replacement of the running process
+        self._successor_directory = self._directory / haproxy.SUCCESSOR_DIRECTORY
         self._holders = PortHolders()
         self.closed_ports: list[int] = []  # the ports that the last `configure` could not open
         self.admin_socket = self._directory / config.ADMIN_SOCKET
@@ -161,6 +168,15 @@ class HaproxyProcess:
     def configured(self) -> ProcessSettings | None:
         """The settings with which HAProxy was last started, or None before the first `configure`."""
         return self._configured
+
+    @property
+    def replacement(self) -> ProcessSettings | None:
+        """The settings with which HAProxy should be replaced, if they have changed or a user has asked for it."""
+        return self._successor or (self._configured if self.is_requested else None)
+
+    @property
+    def is_requested(self) -> bool:
+        return self.is_listening and (self._directory / haproxy.REPLACE_REQUEST).exists()
 
     def outside_addresses(self) -> list[str]:
         """Return this machine's addresses on which HAProxy listens, except private IPv4 ones (mostly bridges).
@@ -185,10 +201,10 @@ class HaproxyProcess:
     ) -> list[str]:
         """Have HAProxy run on the ports in `settings`, or stop it if that is None. Return the problems with ports.
 
-        A change of the ports or of the limit on headers restarts HAProxy, which then has no routes.
+        A running HAProxy keeps its settings until `replace` or `restart` is called.
 
         Raises:
-            SwarmError: the files cannot be written, swarmpyd is not running, or HAProxy would not start again.
+            SwarmError: the files cannot be written, or swarmpyd is not running.
         """
         listeners: list[Listener] = []
         problems: dict[Listener, int] = {}
@@ -205,14 +221,76 @@ class HaproxyProcess:
         self.closed_ports = sorted({listener.port for listener in problems})
         large_headers = settings is not None and settings.has_large_headers
         wanted = ProcessSettings(listeners, large_headers, public_https_port, new_rules)
-        if wanted != self._configured:
-            if listeners:
-                await self._check_restart(wanted)
+        if wanted == self._configured:
+            self._successor = None
+        elif listeners and self._is_running() and (wanted == self._successor or await self._differs(wanted)):
+            self._successor = wanted
+        else:
             await asyncio.to_thread(self._write_files, wanted)
-            self._listeners = listeners
-            await self._sync()
-            self._configured = wanted
+            self._listeners, self.has_new_rules = listeners, wanted.new_rules
+            await self.supervisor.sync()
+            self._configured, self._successor = wanted, None
         return await self._describe_problems(problems, publishers)
+
+    async def replace(self, settings: ProcessSettings, snapshot: Snapshot) -> tuple[int, HeldRuntimeApi]:
+        """Hand over to a new process, and return the PID of the old one with a control connection to it.
+
+        Raises:
+            SwarmError: the old process keeps serving.
+        """
+        try:
+            with contextlib.ExitStack() as on_failure:
+                await self._require_program()
+                pid = (await self.supervisor.step("status"))["pid"]
+                old = await HeldRuntimeApi.connect(self.admin_socket)
+                on_failure.callback(old.close)
+                await self._hand_over(pid, settings, snapshot)
+                on_failure.pop_all()
+        except (SwarmError, OSError) as error:
+            message = f"cannot replace HAProxy, so the old process keeps serving: {error}"
+            await self.supervisor.step("abandon", error=message)
+            raise SwarmError(Code.UNAVAILABLE, message) from error
+        self._set_running(settings)
+        return pid, old
+
+    async def restart(self, settings: ProcessSettings) -> None:
+        """Stop an HAProxy that does not respond, and start an empty one. Raises SwarmError."""
+        await self._require_program()
+        await asyncio.to_thread(self._write_files, settings)
+        await self.supervisor.step("restart")
+        self._set_running(settings)
+
+    def _set_running(self, settings: ProcessSettings) -> None:
+        self._configured, self._successor = settings, None
+        self._listeners, self.has_new_rules = settings.listeners, settings.new_rules
+
+    async def _hand_over(self, pid: int, settings: ProcessSettings, snapshot: Snapshot) -> None:
+        name, directory = handover.new_admin_socket(), self._successor_directory
+
+        def render() -> dict[str, str]:
+            return handover.loaded_files(self._render_files(settings, name), self._config_path.name, snapshot)
+
+        start = partial(handover.start_successor, self.supervisor, directory / name)
+        async with handover.successor_files(directory, await asyncio.to_thread(render)):
+            if self.has_new_rules:
+                await start(f"../{config.ADMIN_SOCKET}")
+            else:
+                await with_lent_listeners(pid, directory / "old.sock", start)
+            # After a crash, swarmpyd starts an empty HAProxy from these files, and never one with outdated routes.
+            await asyncio.to_thread(self._write_files, settings)
+            await self.supervisor.step("promote", admin_socket=name)
+
+    def _is_running(self) -> bool:
+        return self._config_path.exists() and json_lines.is_listening(str(self.admin_socket))
+
+    async def _differs(self, settings: ProcessSettings) -> bool:
+        return await asyncio.to_thread(lambda: self._read_config() != self._render_config(settings))
+
+    def _read_config(self) -> str:
+        try:
+            return self._config_path.read_text()
+        except FileNotFoundError:
+            return ""
 
     async def _describe_problems(self, problems: Mapping[Listener, int], publishers: Sequence[Publisher]) -> list[str]:
         services, messages = {publisher.port: f"service {publisher.service}" for publisher in publishers}, []
@@ -222,12 +300,8 @@ class HaproxyProcess:
             messages.append(describe_bind_error(listener, error, flag_prefix, holder))
         return list(dict.fromkeys(messages))
 
-    async def _check_restart(self, wanted: ProcessSettings) -> None:
-        """Raise if `wanted` requires restarting HAProxy, but the HAProxy executable is missing or broken."""
-        if self._find_program_error is None or (error := await self._find_program_error()) is None:
-            return
-        is_running = self._config_path.exists() and json_lines.is_listening(str(self.admin_socket))
-        if is_running and self._config_path.read_text() != self._render_config(wanted):
+    async def _require_program(self) -> None:
+        if self._find_program_error is not None and (error := await self._find_program_error()) is not None:
             raise error
 
     def _read_listeners(self) -> list[Listener]:
@@ -240,21 +314,26 @@ class HaproxyProcess:
         if not settings.listeners:  # nothing is written, so that HAProxy stops on a full disk too
             self._config_path.unlink(missing_ok=True)
             (self._directory / _LISTENERS_FILE).unlink(missing_ok=True)
+            handover.delete_successor_files(self._successor_directory)
             return
         self.create_directories()
+        if not (self._directory / _FIRST_SOURCE_FILE).exists():
+            write_atomic(self._directory / _FIRST_SOURCE_FILE, self._source.encode(), durable=False)
+        for name, text in self._render_files(settings).items():
+            write_atomic(self._directory / name, text.encode(), durable=False)
+
+    def _render_files(self, settings: ProcessSettings, admin_socket: str = config.ADMIN_SOCKET) -> dict[str, str]:
+        """Return the files of an empty HAProxy by name, with the configuration last."""
         files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in (*MAP_NAMES, *ADMISSION_MAPS))), "")
         files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None, new_rules=settings.new_rules)
         files[option_rules.SCRIPT_FILE] = option_rules.render_script("" if self._user else config.JAIL_DIRECTORY)
         files[option_rules.LOGIN_CACHE_FILE] = ""
         files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
         files[_LISTENERS_FILE] = msgspec.json.encode(settings.listeners).decode()
-        if not (self._directory / _FIRST_SOURCE_FILE).exists():
-            files[_FIRST_SOURCE_FILE] = self._source
-        files[self._config_path.name] = self._render_config(settings)
-        for name, text in files.items():
-            write_atomic(self._directory / name, text.encode(), durable=False)
+        files[self._config_path.name] = self._render_config(settings, admin_socket)
+        return files
 
-    def _render_config(self, settings: ProcessSettings) -> str:
+    def _render_config(self, settings: ProcessSettings, admin_socket: str = config.ADMIN_SOCKET) -> str:
         text = config.render_config(
             settings.listeners,
             max_open_files=resource.getrlimit(resource.RLIMIT_NOFILE)[1],
@@ -262,9 +341,10 @@ class HaproxyProcess:
             large_headers=settings.large_headers,
             public_https_port=settings.public_https_port,
             new_rules=settings.new_rules,
+            admin_socket=admin_socket,
         )
         # HAProxy cannot change the source address of its servers. So a new address adds a line to the configuration
-        # file, which makes swarmpyd restart HAProxy.
+        # file, and HAProxy is replaced.
         first_source = self._directory / _FIRST_SOURCE_FILE
         has_moved = first_source.exists() and first_source.read_text() != self._source
         return f"{text}# source {self._source}\n" if has_moved else text

@@ -11,20 +11,31 @@ from operator import itemgetter
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from swarmpy.daemon.haproxy import FINISH_LIMIT_S
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.edge.config import CERTIFICATE_LIST, COUNTER_TABLES, RELAY_BACKEND
+from swarmpy.worker.edge.config import (
+    CERTIFICATE_LIST,
+    COUNTER_TABLES,
+    POOL_NAME_MARKER,
+    POOL_NAME_OPTIONS,
+    STATIC_BACKENDS,
+)
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.plan import Command, HaproxyContents, Server
 
 TIMEOUT_S: Final = 10.0
 MAX_REQUEST_BYTES: Final = 15_000  # a request must fit in one of HAProxy's buffers
-_WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|()-]+")
+_WORD: Final = re.compile(r"[A-Za-z0-9._~/:*|(),-]+")
 _PEM_LINE: Final = re.compile(r"-----[A-Z ]+-----|[A-Za-z0-9+/=]+")
 _TABLE_ENTRY: Final = re.compile(r"\S+ key=(\S+) .*?(?:gpc0=(\d+) )?http_req_cnt=(\d+)")
 _STREAM_ROW: Final = re.compile(r"(0x[0-9a-f]+): .* be=(\S+) srv=(\S+) ")
 _RETRYABLE_METHODS: Final = ("0", "1", "2")  # HAProxy's numbers for OPTIONS, GET and HEAD
 _BODYLESS: Final = 0x40  # a bit of a message's flags
+_ADD_SERVER: Final = ("add", "server")
 _CONFIRMATIONS: Final = frozenset({"", "New server registered."})
+_NOT_TASKS: Final = ("#", *(f"{backend}," for backend in STATIC_BACKENDS))
+_PROMPT: Final = b"\n> "
+_MAX_RESPONSE_BYTES: Final = 256 << 20
 _SERVERS_ONLY: Final = ("4", "-1")
 _DISABLED_BY_COMMAND: Final = 1  # a bit of `srv_admin_state`
 _RESPONSE_COLUMNS: Final = ("hrsp_1xx", "hrsp_2xx", "hrsp_3xx", "hrsp_4xx", "hrsp_5xx")
@@ -60,6 +71,19 @@ class ServerConnection(NamedTuple):
     peer: tuple[str, int]
 
 
+class Certificate(NamedTuple):
+    """A certificate chain and key, which is served only for `host`. Without `alpn`, the listener's protocols apply."""
+
+    host: str
+    pem: str
+    alpn: str = ""
+
+    def list_entry(self, name: str) -> str:
+        """Return the certificate's line in HAProxy's certificate list."""
+        options = (f"[alpn {self.alpn}]",) if self.alpn else ()
+        return " ".join((format_command((name,)), *options, format_command((self.host,))))
+
+
 def format_command(command: Command) -> str:
     """Join a command's words. Raises ValueError if one could be taken for more than one word or command."""
     for word in command:
@@ -91,9 +115,25 @@ class RuntimeApi:
 
     async def execute(self, commands: Iterable[Command]) -> None:
         """Run commands that change maps and servers."""
+        commands = list(commands)
+        if any(command[:2] == _ADD_SERVER for command in commands) and await self._names_connections():
+            commands = [command + POOL_NAME_OPTIONS if command[:2] == _ADD_SERVER else command for command in commands]
         for line in join_commands(commands):
             if errors := set((await self._request(line)).splitlines()) - _CONFIRMATIONS:
                 raise SwarmError(Code.INVALID_ARGUMENT, f"HAProxy rejected a change: {' '.join(sorted(errors))[:500]}")
+
+    async def responds(self) -> bool:
+        try:
+            return bool(await self._read_info())
+        except SwarmError:
+            return False
+
+    async def _names_connections(self) -> bool:
+        return (await self._read_info()).get("description") == POOL_NAME_MARKER
+
+    async def _read_info(self) -> dict[str, str]:
+        fields = (line.partition(":") for line in await self._query(("show", "info")))
+        return {name.lower(): value.strip() for name, _, value in fields}
 
     async def read_map(self, name: str) -> dict[str, str]:
         lines = await self._query(("show", "map", f"{name}.map"))
@@ -105,7 +145,7 @@ class RuntimeApi:
     async def read_contents(self) -> HaproxyContents:
         maps = {name: await self.read_map(name) for name in MAP_NAMES}
         _version, _header, *lines = await self._query(("show", "servers", "state"))
-        rows = {Server.parse(row[1], row[3]): row for row in map(str.split, lines) if row[1] != RELAY_BACKEND}
+        rows = {Server.parse(row[1], row[3]): row for row in map(str.split, lines) if row[1] not in STATIC_BACKENDS}
         servers = {server: not int(row[6]) & _DISABLED_BY_COMMAND for server, row in rows.items()}
         return HaproxyContents(maps, servers, {server: int(row[7]) for server, row in rows.items() if row[7] != "1"})
 
@@ -142,8 +182,8 @@ class RuntimeApi:
         lines = await self._query(("show", "ssl", "crt-list", CERTIFICATE_LIST))
         return {line.split(" ")[0] for line in lines if not line.startswith("#")}
 
-    async def add_certificate(self, name: str, host: str, pem: str, *, http2: bool) -> None:
-        """Load a certificate chain and key into HAProxy. It is served only for `host`, even if it has other names."""
+    async def add_certificate(self, name: str, certificate: Certificate) -> None:
+        pem = certificate.pem
         lines = [line for line in pem.splitlines() if line]
         if len(pem) > MAX_REQUEST_BYTES or not all(map(_PEM_LINE.fullmatch, lines)):
             raise SwarmError(Code.INVALID_ARGUMENT, f"it is not PEM text of at most {MAX_REQUEST_BYTES} bytes")
@@ -151,8 +191,9 @@ class RuntimeApi:
         output = await self._send_payload(("set", "ssl", "cert", name), lines)
         output += await self._request(format_command(("commit", "ssl", "cert", name)))
         if "Success!" in output:
-            words = (format_command((name,)), *(() if http2 else ("[alpn http/1.1]",)), format_command((host,)))
-            output = await self._send_payload(("add", "ssl", "crt-list", CERTIFICATE_LIST), [" ".join(words)])
+            output = await self._send_payload(
+                ("add", "ssl", "crt-list", CERTIFICATE_LIST), [certificate.list_entry(name)]
+            )
         if "Success!" not in output:
             await self._query(("abort", "ssl", "cert", name), ("del", "ssl", "cert", name))
             raise SwarmError(Code.INVALID_ARGUMENT, " ".join(output.split()))
@@ -181,6 +222,41 @@ class RuntimeApi:
         if not output.endswith(b"\n"):
             raise SwarmError(Code.UNAVAILABLE, "HAProxy closed its control connection")
         return output.decode(errors="replace")
+
+
+class HeldRuntimeApi(RuntimeApi):
+    """A client that keeps one connection open, and so still reaches a process that has stopped listening."""
+
+    def __init__(self, path: Path, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        super().__init__(path)
+        self._reader, self._writer = reader, writer
+
+    @classmethod
+    async def connect(cls, path: Path) -> HeldRuntimeApi:
+        try:
+            api = cls(path, *await asyncio.open_unix_connection(path, limit=_MAX_RESPONSE_BYTES))
+        except OSError as error:
+            raise SwarmError(Code.UNAVAILABLE, f"HAProxy does not respond: {error.strerror}") from error
+        await api._query(("prompt",), ("set", "timeout", "cli", f"{FINISH_LIMIT_S}s"))
+        return api
+
+    def close(self) -> None:
+        self._writer.close()
+
+    async def has_clients(self) -> bool:
+        return (await self._read_info()).get("currconns") != "0"
+
+    async def _request(self, text: str) -> str:
+        outputs = []
+        try:
+            async with asyncio.timeout(TIMEOUT_S):
+                for command in text.split(";"):  # HAProxy's versions differ in how many prompts a list of commands gets
+                    self._writer.write(f"{command}\n".encode())
+                    outputs.append((await self._reader.readuntil(_PROMPT)).removesuffix(_PROMPT))
+        except (OSError, EOFError, asyncio.LimitOverrunError) as error:
+            self.close()
+            raise SwarmError(Code.UNAVAILABLE, f"the connection to HAProxy failed: {error!r}") from error
+        return b"\n".join(outputs).decode(errors="replace")
 
 
 def parse_retryable_connections(lines: Iterable[str]) -> set[ServerConnection]:
@@ -224,7 +300,7 @@ def _parse_stats(lines: list[str]) -> dict[Server, ServerStats]:
     pick, splits = itemgetter(*indexes), max(indexes) + 1
     stats = {}
     for line in lines:
-        if not line.startswith(("#", f"{RELAY_BACKEND},")):
+        if not line.startswith(_NOT_TASKS):
             backend, name, *numbers = pick(line.split(",", splits))
             stats[Server.parse(backend, name)] = _server_stats(*numbers)
     return stats

@@ -48,6 +48,11 @@ class Route(Model, frozen=True):
         """The route's name in HAProxy's maps."""
         return short_digest(f"{self.service_id} {self.spec.address}")
 
+    @property
+    def restrictions(self) -> tuple[object, ...]:
+        """Everything that decides which clients the route admits."""
+        return self.spec.allow, self.spec.basic_auth, self.htpasswd, self.spec.forward_auth, self.spec.auth_headers
+
 
 class EdgeState(Model, frozen=True):
     """Everything that the leader has sent: routes by address, and PEM texts (chain, then key) by host.

@@ -66,7 +66,7 @@ NO_HAPROXY: Final = "HAProxy is not installed, so this node serves no routes (De
 _OUTDATED_HAPROXY: Final = ProgramFault(
     "haproxy",
     "was updated, and the old version keeps serving until it is restarted",
-    action="run `swarmpy system restart-haproxy` when its open connections may be cut",
+    action="run `swarmpy system restart-haproxy`, which loses no request",
 )
 _log: Final = structlog.get_logger()
 

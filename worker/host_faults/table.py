@@ -60,7 +60,7 @@ HAPROXY: Final = Program(
     (ProgramUse.ROUTES,),
     test_arguments=("-vv",),
     find_defect=find_haproxy_defect,
-    requirement=f"HAProxy {MIN_VERSIONS['haproxy']} or later, built with Lua and OpenSSL",
+    requirement=f"HAProxy {MIN_VERSIONS['haproxy']} or later, built with Lua, OpenSSL and PCRE",
 )
 CONTAINERD: Final = Program("containerd", "containerd", (ProgramUse.BOOT,), is_required=True)
 # The static binaries come first, because a dynamically linked one needs its libraries in the image.

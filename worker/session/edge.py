@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
+from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 import structlog
 
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.daemon import haproxy
 from swarmpy.daemon.client import AsyncSupervisorClient, socket_path
+from swarmpy.daemon.settings import HAPROXY, PROXY_PROTOCOL_HAPROXY
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.firewall import PortRule, route_rules
 from swarmpy.model.cluster.host_programs import ProgramUse
@@ -197,22 +199,33 @@ def _has_served_routes(state_dir: Path) -> bool:
     return any(path.exists() for path in (state_dir / STATE_FILE, *configs))
 
 
+class _Supervisor:
+    """swarmpyd's operations on the HAProxy with the name `process`."""
+
+    def __init__(self, path: Path, process: str) -> None:
+        self._path, self._process = path, process
+
+    async def sync(self) -> None:
+        await self._call("sync_haproxy", {})
+
+    async def step(self, step: str, **fields: object) -> Mapping[str, Any]:
+        return await self._call("replace_haproxy", {"step": step, **fields})
+
+    async def _call(self, operation: str, fields: Mapping[str, Any]) -> Mapping[str, Any]:
+        with closing(AsyncSupervisorClient(self._path)) as client:
+            return await client.call(operation, process=self._process, **fields)
+
+
 def _make_process(
     node_env: NodeEnvironment, programs: ProgramMonitor | None = None, *, proxy_protocol: bool
 ) -> HaproxyProcess:
     from swarmpy.worker.edge.process import HaproxyProcess
 
-    async def sync() -> None:
-        supervisor = AsyncSupervisorClient(socket_path(node_env.state_dir))
-        try:
-            await supervisor.call("sync_haproxy")
-        finally:
-            supervisor.close()
-
+    supervisor = _Supervisor(socket_path(node_env.state_dir), PROXY_PROTOCOL_HAPROXY if proxy_protocol else HAPROXY)
     addresses = default_publish_addresses(node_env.state_dir, node_env.data_addr)
     find_error = None if programs is None else partial(programs.find_error, (ProgramUse.ROUTES,))
     return HaproxyProcess(
-        node_env.state_dir, addresses, sync, node_env.public_addr, find_error, proxy_protocol=proxy_protocol
+        node_env.state_dir, addresses, supervisor, node_env.public_addr, find_error, proxy_protocol=proxy_protocol
     )
 
 

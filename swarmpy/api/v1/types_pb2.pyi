@@ -1881,6 +1881,7 @@ class RouteSpec(_message.Message):
     MAINTENANCE_PAGE_FIELD_NUMBER: _builtins.int
     FORWARD_AUTH_FIELD_NUMBER: _builtins.int
     AUTH_HEADERS_FIELD_NUMBER: _builtins.int
+    PREFERS_HTTP2_FIELD_NUMBER: _builtins.int
     host: _builtins.str
     port: _builtins.int
     path: _builtins.str
@@ -1898,6 +1899,7 @@ class RouteSpec(_message.Message):
     compress: _builtins.bool
     error_page: _builtins.str
     maintenance_page: _builtins.str
+    prefers_http2: _builtins.bool
     @_builtins.property
     def redirect_from(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -1942,10 +1944,11 @@ class RouteSpec(_message.Message):
         maintenance_page: _builtins.str = ...,
         forward_auth: Global___ForwardAuthSpec | None = ...,
         auth_headers: _abc.Iterable[_builtins.str] | None = ...,
+        prefers_http2: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "forward_auth", b"forward_auth", "http2", b"http2", "path", b"path", "rate_limit", b"rate_limit"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "allow", b"allow", "auth_headers", b"auth_headers", "backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "compress", b"compress", "error_page", b"error_page", "forward_auth", b"forward_auth", "host", b"host", "hsts_s", b"hsts_s", "http2", b"http2", "keep_redirects", b"keep_redirects", "maintenance", b"maintenance", "maintenance_page", b"maintenance_page", "path", b"path", "port", b"port", "rate_limit", b"rate_limit", "redirect_from", b"redirect_from", "redirects", b"redirects", "request_headers", b"request_headers", "response_headers", b"response_headers", "sticky", b"sticky", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_http2", b"_http2", "_path", b"_path", "allow", b"allow", "auth_headers", b"auth_headers", "backend_tls", b"backend_tls", "basic_auth", b"basic_auth", "compress", b"compress", "error_page", b"error_page", "forward_auth", b"forward_auth", "host", b"host", "hsts_s", b"hsts_s", "http2", b"http2", "keep_redirects", b"keep_redirects", "maintenance", b"maintenance", "maintenance_page", b"maintenance_page", "path", b"path", "port", b"port", "prefers_http2", b"prefers_http2", "rate_limit", b"rate_limit", "redirect_from", b"redirect_from", "redirects", b"redirects", "request_headers", b"request_headers", "response_headers", b"response_headers", "sticky", b"sticky", "strip_prefix", b"strip_prefix", "timeout_s", b"timeout_s", "tls", b"tls", "tls_secret", b"tls_secret"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__http2: _TypeAlias = _typing.Literal["http2"]  # noqa: Y015
     _WhichOneofArgType__http2: _TypeAlias = _typing.Literal["_http2", b"_http2"]  # noqa: Y015

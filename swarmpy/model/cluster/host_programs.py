@@ -17,7 +17,9 @@ MIN_VERSIONS: Final = MappingProxyType(
         "linux": "5.10",  # for `nosymfollow` mounts, which only backups need
     }
 )
-_HAPROXY_FEATURES: Final = MappingProxyType({"+LUA": "Lua", "+OPENSSL": "OpenSSL"})
+_HAPROXY_FEATURES: Final = MappingProxyType(
+    {"Lua": {"+LUA"}, "OpenSSL": {"+OPENSSL"}, "PCRE": {"+PCRE2", "+STATIC_PCRE2", "+PCRE", "+STATIC_PCRE"}}
+)
 
 
 class ProgramUse(enum.StrEnum):
@@ -93,5 +95,5 @@ def is_supported(program: str, version: str) -> bool:
 def haproxy_build_defect(feature_list: str) -> str:
     """Return what an HAProxy lacks, given the feature list of `haproxy -vv`; empty if it lacks nothing."""
     words = feature_list.split()
-    missing = [name for word, name in _HAPROXY_FEATURES.items() if word not in words]
+    missing = [name for name, marks in _HAPROXY_FEATURES.items() if marks.isdisjoint(words)]
     return f"was built without {' and '.join(missing)}" if missing else ""

@@ -32,7 +32,8 @@ class RouteSpec(Model, frozen=True):
     `timeout_s` 0 is the default response timeout. With `maintenance`, every request gets a 503 page.
 
     With `sticky`, a cookie keeps each client on one task. With `backend_tls`, the tasks speak HTTPS. If any route of a
-    host has `http2` off, its clients use HTTP/1.1. With `keep_redirects`, `strip_prefix` changes only requests.
+    host has `http2` off, its clients use HTTP/1.1. Otherwise, `prefers_http2` makes them use HTTP/2 even with
+    an HAProxy that hides broken downloads. With `keep_redirects`, `strip_prefix` changes only requests.
 
     `request_headers` and `response_headers` have `NAME=VALUE` entries, in which an empty value removes the header.
     `error_page` and `maintenance_page` name configs with HTML. `auth_headers` are copied from the response of
@@ -64,6 +65,7 @@ class RouteSpec(Model, frozen=True):
     maintenance_page: str = ""
     forward_auth: ForwardAuthSpec | None = None
     auth_headers: tuple[str, ...] = ()
+    prefers_http2: bool = False
 
     @property
     def address(self) -> str:
@@ -91,6 +93,7 @@ class RouteSpec(Model, frozen=True):
             "sticky": self.sticky,
             "scheme=https": self.backend_tls,
             "http2=false": not self.http2,
+            "http2=true": self.prefers_http2,
             "keep-redirects": self.keep_redirects,
             "compress": self.compress,
         }

@@ -310,6 +310,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("sticky", "--route sticky", ".sticky", "Sticky", FREE, PRIVATE),
         Field("backend_tls", "--route scheme=https", ".scheme", "Scheme", FREE, PRIVATE),
         Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE),
+        Field("prefers_http2", "--route http2=true", ".http2", "PreferHTTP2", FREE, PRIVATE, level=13),
         Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE),
         Field("request_headers", "--route request-header", ".request_headers", "RequestHeaders", FREE, ENVIRONMENT, level=13),
         Field("response_headers", "--route response-header", ".response_headers", "ResponseHeaders", FREE, PRIVATE, level=13),

@@ -33,9 +33,10 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy"), pytest.mark.asyncio
 
 @pytest.mark.needs("curl")
 async def test_http2(rig):
-    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    route = replace(SECURE, prefers_http2=True)
+    await rig.set_routes(route, certificates=[CERTIFICATE])
     assert await curl(rig, "/echo", "-d", "body", "-w", " %{http_version}") == (0, b"body 2")
-    await rig.set_routes(replace(SECURE, basic_auth="users"), certificates=[CERTIFICATE], htpasswd=HTPASSWD + "#\n")
+    await rig.set_routes(replace(route, basic_auth="users"), certificates=[CERTIFICATE], htpasswd=HTPASSWD + "#\n")
     assert await curl(rig, "/echo", "-d", "body", "-u", "ann:secret") == (0, b"body")
 
 
@@ -43,7 +44,8 @@ async def test_http2(rig):
 async def test_without_http2_a_client_notices_a_truncated_response(rig):
     await rig.set_routes(SECURE, replace(SECURE, path="/export", http2=False), certificates=[CERTIFICATE])
     assert await curl(rig, "/truncated", "-w", " %{http_version}") == (18, b"part 1.1")
-    await rig.set_routes(SECURE, replace(SECURE, host="other.test", http2=False), certificates=[CERTIFICATE])
+    routes = replace(SECURE, prefers_http2=True), replace(SECURE, host="other.test", http2=False)
+    await rig.set_routes(*routes, certificates=[CERTIFICATE])
     reused = await curl(rig, "/", "-H", "Host: other.test", "-o", "/dev/null", "-w", "%{http_code} %{http_version}")
     assert reused == (0, b"421 2")
 
@@ -63,7 +65,7 @@ async def test_an_http2_client_may_upload_a_megabyte_per_round_trip(rig):
 
 @pytest.mark.needs("curl")
 async def test_large_headers_pass_in_both_directions(rig):
-    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    await rig.set_routes(replace(SECURE, prefers_http2=True), certificates=[CERTIFICATE])
     value = "a=" + "x" * 65_000
     response = await rig.get(HOST, "/", f"X-Reply-Set-Cookie: {value}", tls=TLS)
     assert response.headers["set-cookie"] == value
@@ -112,7 +114,7 @@ async def test_a_quiet_grpc_stream_outlasts_the_client_timeout(monkeypatch, has_
     monkeypatch.setattr(config, "CLIENT_TIMEOUT_S", 1)
     if has_branches_of_2_8:
         text = config._CONFIG_TEMPLATE.template
-        assert set(re.findall(r"version_\w+\((.*?)\)", text)) == {"2.8", "2.9", "3.2"}  # 3.2 only sets a Lua option
+        assert set(re.findall(r"version_\w+\((.*?)\)", text)) == {"2.8", "2.9", "3.0", "3.2"}  # 3.x: no timeouts
         text = text.replace("version_atleast(2.9)", "0").replace("version_before(2.9)", "1")
         monkeypatch.setattr(config, "_CONFIG_TEMPLATE", Template(text))
     async with new_rig() as rig, grpc_task(rig) as channel:
@@ -142,7 +144,7 @@ async def test_a_request_ends_when_its_client_leaves(rig, app, protocol):
     async def is_idle():
         return not any(row.stats.active for row in await rig.controller.read_route_traffic())
 
-    await rig.set_routes(SECURE, certificates=[CERTIFICATE])
+    await rig.set_routes(replace(SECURE, prefers_http2=True), certificates=[CERTIFICATE])
     await rig.set_backends(backend("one", app.port, analyzed_version=2))
     await rig.controller.take_version_counts()
     async with asyncio.TaskGroup() as group:

@@ -95,7 +95,12 @@ async def test_a_load_balancer_is_not_a_trusted_proxy(rig):
     for header, client in ((version_2(), CLIENT), (HEALTH_CHECK_HEADERS[0], BALANCER)):
         headers = json.loads((await get(rig, header, "/", *claims)).body)["headers"]
         forwarded = {name: value for name, value in headers.items() if "forwarded" in name}
-        assert forwarded == {"x-forwarded-for": client, "x-forwarded-proto": "http"}
+        assert forwarded == {
+            "x-forwarded-for": client,
+            "x-forwarded-proto": "http",
+            "x-forwarded-host": HOST,
+            "x-forwarded-port": "80",
+        }
     await serve(rig, plain(), trusted_proxies=(f"{BALANCER}/32", "203.0.113.0/24"))
     assert await forwarded_for(rig, version_2(), "/", *claims) == [CLIENT]
     assert await forwarded_for(rig, version_2("203.0.113.9"), "/", *claims) == ["10.1.2.3, 203.0.113.9"]

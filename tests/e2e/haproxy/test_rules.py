@@ -127,6 +127,9 @@ async def test_forwarded_headers_are_accepted_only_from_trusted_proxies(rig):
     assert {k: v for k, v in headers.items() if "forw" in k or "real" in k} == {
         "x-forwarded-for": LOCALHOST,
         "x-forwarded-proto": "http",
+        "x-forwarded-host": HOST,
+        "x-forwarded-port": "80",
+        "x-real-ip": LOCALHOST,
     }
     await rig.set_routes(SECURE, trusted_proxies=("127.0.0.0/8",))
     headers = (await seen_by_task(rig, HOST, "/", *claims))["headers"]

@@ -11,6 +11,7 @@ from swarmpy.worker.edge.plan import Source
 from swarmpy.worker.edge.process import HaproxyProcess
 from swarmpy.worker.edge.runtime_api import RuntimeApi
 from tests.support.clock import FakeClock
+from tests.support.haproxy_supervisor import SyncOnlySupervisor
 from tests.support.ports import free_port
 
 
@@ -21,7 +22,7 @@ async def test_a_starting_haproxy_is_no_problem_until_it_is_overdue(tmp_path):
         await clock.sleep(2 * SLOW_START_S)
         started_s.append(clock.monotonic())
 
-    process = HaproxyProcess(tmp_path, ["127.0.0.1"], start_late)
+    process = HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(start_late))
     api, endpoints = RuntimeApi(process.admin_socket), EndpointsUpdate(revision=0, complete=True)
     controller = EdgeController(
         process, api, tmp_path / "routes", lambda: endpoints, has_status.set, clock, print, lambda: Source("127.0.0.1")

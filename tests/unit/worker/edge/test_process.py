@@ -11,6 +11,7 @@ from swarmpy.daemon import haproxy
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.worker.edge.process import HaproxyProcess, Publisher
+from tests.support.haproxy_supervisor import SyncOnlySupervisor
 from tests.support.ports import free_port
 
 OWN_NAME = Path("/proc/self/comm").read_text().strip()
@@ -22,13 +23,13 @@ async def test_haproxy_is_stopped_even_if_no_file_can_be_written(tmp_path):
     async def sync():
         should_run.append(config.exists())
 
-    process = HaproxyProcess(tmp_path, ["127.0.0.1"], sync)
+    process = HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(sync))
     await process.configure(EdgeSpec(http_port=free_port(), https_port=free_port()))
     for path in list(config.parent.iterdir()):
         path.with_name(f"{path.name}.new").mkdir()  # makes atomic writes fail, as a full disk does
     await process.configure(None)
     assert should_run == [True, False]
-    assert not HaproxyProcess(tmp_path, ["127.0.0.1"], sync).is_listening
+    assert not HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(sync)).is_listening
 
 
 async def test_configuration_changes_with_the_source_address_and_not_with_the_worker(tmp_path):
@@ -38,7 +39,7 @@ async def test_configuration_changes_with_the_source_address_and_not_with_the_wo
         texts.append((tmp_path / "run" / haproxy.CONFIG).read_text())
 
     for source in ("10.0.0.1", "10.0.0.1", "10.0.0.2", "10.0.0.2", "10.0.0.1"):
-        await HaproxyProcess(tmp_path, ["127.0.0.1"], sync, source).configure(settings)
+        await HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(sync), source).configure(settings)
     assert texts[0] == texts[1] != texts[2] == texts[3] != texts[4]
 
 
@@ -51,16 +52,17 @@ async def test_a_running_haproxy_is_not_restarted_into_a_missing_program(tmp_pat
     async def find_error():
         return errors[-1]
 
-    await HaproxyProcess(tmp_path, ["127.0.0.1"], sync, "", find_error).configure(settings)
+    await HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(sync), "", find_error).configure(settings)
     before = (tmp_path / "run" / config).read_text()
     errors.append(precondition("haproxy is missing"))
-    restarted = HaproxyProcess(tmp_path, ["127.0.0.1"], sync, "", find_error)
+    restarted = HaproxyProcess(tmp_path, ["127.0.0.1"], SyncOnlySupervisor(sync), "", find_error)
     with contextlib.chdir(restarted.admin_socket.parent), socket.socket(socket.AF_UNIX) as running:
         running.bind(restarted.admin_socket.name)
         running.listen()
         assert await restarted.configure(settings) == []
+        await restarted.configure(replace(settings, http_port=free_port()))
         with pytest.raises(SwarmError, match="haproxy is missing"):
-            await restarted.configure(replace(settings, http_port=free_port()))
+            await restarted.restart(restarted.replacement)
     assert (tmp_path / "run" / config).read_text() == before
 
 
@@ -70,7 +72,7 @@ async def test_the_holder_of_a_port_is_named_once(tmp_path):
 
     http, https = free_port(), free_port()
     process, settings = (
-        HaproxyProcess(tmp_path, ["127.0.0.1", "127.0.0.2"], sync),
+        HaproxyProcess(tmp_path, ["127.0.0.1", "127.0.0.2"], SyncOnlySupervisor(sync)),
         EdgeSpec(http_port=http, https_port=https),
     )
     with socket.create_server(("127.0.0.1", http)), socket.create_server(("127.0.0.2", http)):

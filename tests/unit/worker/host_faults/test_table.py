@@ -18,6 +18,7 @@ FEATURES = "Feature list : -51DEGREES +LUA +OPENSSL -OPENSSL_AWSLC +PCRE2\n"
         (f"HAProxy version 2.4.24-0ubuntu0.22.04.1\n{FEATURES}", "is version 2.4"),
         ("HA-Proxy version 1.8.27 2020/11/06\n", "is version 1.8"),
         (f"HAProxy version 2.8.5\n{FEATURES.replace('+LUA', '-LUA')}", "was built without Lua"),
+        (f"HAProxy version 2.8.5\n{FEATURES.replace('+PCRE2', '-PCRE2 +PCRE2_JIT')}", "was built without PCRE"),
         ("", "does not report its version with -vv"),
     ],
 )
