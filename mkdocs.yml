@@ -76,6 +76,7 @@ nav:
       - Networking:
           - reference/ports.md
           - reference/https.md
+          - reference/route-options.md
           - reference/networks.md
           - reference/mesh.md
       - Storage and images:

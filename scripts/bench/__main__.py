@@ -73,6 +73,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "peer_probes": {"nft": "nftables"},
     "proxy": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "release": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
+    "route_options": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "traefik": "traefik"},
     "routes": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy"},
     "server": {"busybox": "busybox-static", "haproxy": "haproxy", "mkfs.ext4": "e2fsprogs"},
     "upgrade": {"nginx": "nginx-light"},

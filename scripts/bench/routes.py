@@ -198,6 +198,13 @@ def cpu_s(pid: int) -> float:
 
 async def compare(cluster: Cluster, proxies: Sequence[Proxy], label: str, args: argparse.Namespace) -> dict[str, float]:
     """Measure the proxies alternately, print a table, and return the median rate of each."""
+    return (await measure_proxies(cluster, proxies, label, args))[0]
+
+
+async def measure_proxies(
+    cluster: Cluster, proxies: Sequence[Proxy], label: str, args: argparse.Namespace
+) -> tuple[dict[str, float], dict[str, float]]:
+    """Like `compare`, but also return the median CPU time (us) of each proxy for a request."""
     runs: dict[str, list[WrkResult]] = {proxy.name: [] for proxy in proxies}
     cpu_us: dict[str, list[float]] = {proxy.name: [] for proxy in proxies}
     for _ in range(args.rounds):
@@ -211,7 +218,7 @@ async def compare(cluster: Cluster, proxies: Sequence[Proxy], label: str, args: 
     print_table((label, "requests/s", "proxy's CPU us/request", "failed"), rows)
     if failed := [name for name, results in runs.items() if any(run.failed for run in results)]:
         raise RuntimeError(f"requests failed, so the rates mean nothing: {', '.join(failed)}")
-    return rates
+    return rates, {name: median(times) for name, times in cpu_us.items()}
 
 
 async def set_routes(cluster: Cluster, routes: Sequence[RouteSpec]) -> float:

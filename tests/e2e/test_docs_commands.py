@@ -34,6 +34,7 @@ PAGES: Final = (
     "placement",
     "ports",
     "https",
+    "route-options",
     "tasks",
     "canaries",
     "history",

@@ -163,6 +163,7 @@ NEEDS: Final = {
     "mkfs.ext4": _apt("e2fsprogs", "mkfs.ext4"),
     "named": _apt("bind9", "named"),
     "nft": _apt("nftables", "nft"),
+    "oauth2-proxy": Need(Source.CONDA, "oauth2-proxy", ("oauth2-proxy",)),
     "openssl": _apt("openssl", "openssl"),
     "pebble": _apt("pebble", "pebble", "pebble-challtestsrv"),
     "pgbackrest": _apt("pgbackrest", "pgbackrest"),

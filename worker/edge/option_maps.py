@@ -8,7 +8,7 @@ Each value is in base64url, so that no text can end a command or become an HAPro
 | `ID/NAME`, for `OWN_RESPONSE_HEADERS` | the value of that response header |
 | `ID/error`, `ID/maintenance` | the page |
 | `ID/error-line` | the error page without line breaks, for the errors that occur after a task was chosen |
-| `ID/auth` | the ID of the auth service's route, the path to request, and the headers to copy |
+| `ID/auth` | the ID of the auth service's route, the host and the path to request, and the headers to copy |
 | `redirect/ID/HEX` | the status, the length of the prefix if the rest of the path is kept, and the target |
 
 `HEX` is the source path with a slash appended, and then a dot unless it is a prefix. So the longest key that a
@@ -42,7 +42,9 @@ def option_entries(route: Route, identity_headers: Iterable[str]) -> dict[str, s
         **{name: response.get(name, "") for name in OWN_RESPONSE_HEADERS},
     }
     if spec.forward_auth and (auth := route.auth_route):
-        texts["auth"] = f"{auth.id} {spec.forward_auth.path} {' '.join(_copied_headers(route))}"
+        # oauth2-proxy ignores `X-Forwarded-Host` if `Host` is the same, and some servers reject a host with `_`.
+        authority = f"{spec.forward_auth.service.replace('_', '-')}:{spec.forward_auth.port}"
+        texts["auth"] = f"{auth.id} {authority} {spec.forward_auth.path} {' '.join(_copied_headers(route))}"
     values = {name: text.encode() for name, text in texts.items()}
     values |= {"error": route.error_page, "maintenance": route.maintenance_page or route.error_page}
     values["error-line"] = as_one_line(route.error_page)

@@ -192,12 +192,12 @@ local function ask_auth_service(request)
     return status, headers, body
 end
 
-local function auth_request(txn, route, path)
+local function auth_request(txn, route, authority, path)
     local fetch = txn.sf
     local host = txn:get_var("txn.host") .. (fetch:req_fhdr("host"):match(":%d+$$") or "")
     local lines = {
         "GET " .. path .. " HTTP/1.1",
-        "host: " .. host,
+        "host: " .. authority,
         "x-swarmpy-route: " .. route,
         "x-forwarded-method: " .. fetch:method(),
         "x-forwarded-proto: " .. txn:get_var("txn.scheme"),
@@ -214,8 +214,8 @@ local function auth_request(txn, route, path)
 end
 
 core.register_action("forward_auth", {"http-req"}, function(txn)
-    local route, path, copied = txn:get_var("txn.auth"):match("^(%S+) (%S+) (.*)$$")
-    local status, headers, body = ask_auth_service(auth_request(txn, route, path))
+    local route, authority, path, copied = txn:get_var("txn.auth"):match("^(%S+) (%S+) (%S+) (.*)$$")
+    local status, headers, body = ask_auth_service(auth_request(txn, route, authority, path))
     if not status or status >= 500 then
         return
     elseif status >= 300 then

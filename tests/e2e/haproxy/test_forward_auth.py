@@ -62,7 +62,12 @@ async def test_the_auth_service_gets_the_real_request_and_nothing_forged(rig, au
     forged = ("X-Forwarded-Uri: /open", "X-Forwarded-Host: a.test", "X-Forwarded-Method: OPTIONS", "X-Original-Url: /")
     seen = await seen_by_task(rig, "SHOP.test.", "/app/a?b=1", ANN, "X-Forwarded-For: 10.0.0.1, 192.0.2.1", *forged)
     assert (seen["path"], seen["headers"]["x-api-key"]) == ("/a?b=1", "for-the-task")
-    expected = {"host": HOST, "x-forwarded-host": HOST, "x-forwarded-method": "GET", "x-forwarded-proto": "http"}
+    expected = {
+        "host": "login:8000",
+        "x-forwarded-host": HOST,
+        "x-forwarded-method": "GET",
+        "x-forwarded-proto": "http",
+    }
     expected |= {"x-forwarded-uri": "/app/a?b=1", "x-forwarded-for": "192.0.2.1", "cookie": "user=ann"}
     assert auth.requests == [("GET", "/check?realm=a", expected)]
 
