@@ -233,7 +233,7 @@ async def test_a_missing_directory_becomes_a_volume_that_its_users_can_write_to(
         tmp_path / "files", {"compose.yaml": DATA_COMPOSE, "deploy/compose.yaml": DATA_COMPOSE.replace('"./', '"../')}
     )
     run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=blog"), f"{DEPLOY} compose.yaml blog"
-    assert "./data becomes a volume, which starts empty" in await run(deploy)
+    assert "./data becomes an empty volume" in await run(deploy)
     await run("service exec blog_db sh -c 'echo row >/d/rows'")
     await run("service exec blog_logs sh -c 'echo line >/l/log'")
     assert "blog_db would start with a new, empty volume" in await run(f"{DEPLOY} deploy/compose.yaml blog", status=1)

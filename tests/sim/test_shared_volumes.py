@@ -100,22 +100,23 @@ async def test_a_group_leaves_together_once_all_its_writers_are_released(world: 
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_replicas_of_one_service_stay_with_their_volume(seed: int) -> None:
+@scenario
+async def test_the_replicas_of_one_service_stay_with_their_volume(world: Shop, seed: int) -> None:
     rng = random.Random(seed)
 
-    async def update(world: Shop) -> None:
+    async def update() -> None:
         old = world.cluster.service(APP)
         task = replace(old.spec.task, container=replace(old.spec.task.container, image=image(rng.randint(1, 99))))
         policy = replace(old.spec.update, order=rng.choice(list(UpdateOrder)))
         spec = replace(old.spec, task=task, update=policy, mode=replace(old.spec.mode, replicas=rng.randint(1, 4)))
         await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=to_proto(spec))
 
-    async def move(world: Shop) -> None:
+    async def move() -> None:
         other = rng.choice([name for name in NODE_NAMES if name not in world.nodes_of(APP)])
         await world.cluster.call_transfers(ADMIN, "MoveVolume", name=MEDIA, to_node=other)
         await world.until(lambda: all(one.has_ended for one in world.cluster.store.view().all(VOLUME_TRANSFERS)))
 
-    async def cut_power(world: Shop) -> None:
+    async def cut_power() -> None:
         worker = world.cluster.workers[world.nodes_of(APP)[0]]
         world.model.note_outage(world.cluster, worker.name)
         worker.disconnect(loses_power=True)
@@ -123,18 +124,15 @@ def test_the_replicas_of_one_service_stay_with_their_volume(seed: int) -> None:
         assert not world.nodes_of(APP)
         worker.is_reachable = True
 
-    async def elect(world: Shop) -> None:
+    async def elect() -> None:
         await world.cluster.elect_leader()
 
-    async def run(world: Shop) -> None:
-        spec = sharer_spec(APP)
-        world.model.services.append(APP)
-        await world.cluster.call(ADMIN, "CreateService", spec=to_proto(replace(spec, labels={STACK_LABEL: "shop"})))
-        for step in rng.sample([update, update, move, cut_power, elect], 5):
-            await world.cluster.wait(60)
-            assert world.nodes_of(APP) == world.nodes_of(APP)[:1] * world.cluster.service(APP).spec.mode.replicas != []
-            await step(world)
+    spec = sharer_spec(APP)
+    world.model.services.append(APP)
+    await world.cluster.call(ADMIN, "CreateService", spec=to_proto(replace(spec, labels={STACK_LABEL: "shop"})))
+    for step in rng.sample([update, update, move, cut_power, elect], 5):
         await world.cluster.wait(60)
-        assert len(set(world.nodes_of(APP))) == 1 and not await world.conditions()
-
-    scenario(run)()
+        assert world.nodes_of(APP) == world.nodes_of(APP)[:1] * world.cluster.service(APP).spec.mode.replicas != []
+        await step()
+    await world.cluster.wait(60)
+    assert len(set(world.nodes_of(APP))) == 1 and not await world.conditions()
