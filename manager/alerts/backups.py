@@ -10,13 +10,13 @@ from swarmpy.manager.alerts.silent_nodes import SWARM
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.data_moves import replica_data
-from swarmpy.manager.volumes.users import claimed_mount
+from swarmpy.manager.volumes.written_data import status_of, written_data
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
 from swarmpy.model.states import MountType
-from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupStatus, BackupWork
+from swarmpy.model.storage.backup import BackupStatus, BackupWork, Omission
 from swarmpy.model.storage.backup_target import Ownership
 from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.util.units import human_duration
 
@@ -52,25 +52,32 @@ def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
 
 
 def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    """Yield an issue for each database whose data is in a node's directory, which no backup can cover."""
+    """Yield an issue for each database in a node's directory that no backup policy has covered or excluded."""
     for service in view.all(SERVICES):
         has_binds = any(mount.type is MountType.BIND for mount in service.spec.task.container.mounts)
-        if not has_binds or service.spec.mode.kind.is_job or not is_database(service.spec):
+        has_policy = service.spec.backup is not None
+        if not has_binds or service.spec.mode.kind.is_job or not (has_policy or is_database(service.spec)):
             continue
         mounts = database_mounts(service.effective_spec)
-        claims = (data.claim for data in replica_data(view, service.spec) if data.claim.is_local)
-        if claim := next((claim for claim in claims if claimed_mount(view, claim) in mounts), None):
+        for data in written_data(view, service):
+            if has_policy and data.omission is Omission.UNTIL_DEPLOY and data.claim.is_local:
+                what, fix = "a directory", "once the upgrade is finalized, deploy it again; or exclude the directory"
+            elif not has_policy and data.claim.is_local and data.mount in mounts and not _is_saved(view, data.claim):
+                what, fix = "its database", "unless you back it up in another way, set `x-swarmpy.backup`"
+            else:
+                continue
             yield ClusterIssue(
                 key=issue_key(Condition.BACKUP_MISSING, service.id),
                 severity=Severity.WARNING.value,
                 kind="service",
                 object_id=service.id,
                 name=service.name,
-                summary=f"service {service.name} has no backup of its database",
-                cause=f"its data is in {claim.location}, and backups cover only volumes",
-                fix=f"unless you back it up in another way, {DIRECTORY_ADVICE}",
+                summary=f"service {service.name} has no backup of {what}",
+                cause=f"its data is in {data.claim.location}, which no backup covers",
+                fix=fix,
                 condition=Condition.BACKUP_MISSING.value,
             )
+            break
 
 
 def _narrowing_issues(view: StoreView) -> Iterator[ClusterIssue]:
@@ -95,9 +102,14 @@ def _narrowing_issues(view: StoreView) -> Iterator[ClusterIssue]:
         )
 
 
-def restore_advice(view: StoreView, volumes: Iterable[str], now: float) -> IssueAdvice | None:
-    """Return advice on restoring a replica's lost volumes, and on which writes that loses; None without backups."""
-    statuses = [status for name in sorted(volumes) if (status := view.get(BACKUPS, name)) and status.latest]
+def _is_saved(view: StoreView, claim: VolumeClaim) -> bool:
+    return (status := status_of(view, claim)) is not None and bool(status.schedule)
+
+
+def restore_advice(view: StoreView, claims: Iterable[VolumeClaim], now: float) -> IssueAdvice | None:
+    """Return advice on restoring a replica's lost data, and on which writes that loses; None without backups."""
+    found = (status_of(view, claim) for claim in sorted(claims, key=lambda claim: claim.source))
+    statuses = list({status.id: status for status in found if status and status.latest}.values())
     if not statuses:
         return None
     restore = remedies.restore_volumes(status.volume for status in statuses)
@@ -117,6 +129,9 @@ def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tup
         yield Condition.BACKUP_DIVERGED, f"has two histories of backups of {label}", _for_divergence(status), 0.0
     if status.latest and status.shrinkage:
         yield Condition.BACKUP_SHRUNK, f"has much less data in {label}", _for_shrinkage(status), 0.0
+    if status.omission_error:
+        cause, _, fix = status.omission_error.partition(": ")
+        yield Condition.BACKUP_MISSING, f"has no backup of {label}", IssueAdvice(cause, fix), 0.0
     if error := status.problem or status.backup.error:
         found = IssueAdvice(error, f"{retry}; {last}", commands)
         yield Condition.BACKUP_FAILED, f"failed to back up {label}", found, ended_at

@@ -491,9 +491,7 @@ def _mind_data(
     if claim is None or claim.is_released:
         return found
     node, waits = view.get(NODES, claim.node_id), claim in affinity.binding and task.is_wanted
-    restore = restore_advice(
-        view, [newest.source for newest in affinity.latest if newest.node_id == claim.node_id], now
-    )
+    restore = restore_advice(view, [newest for newest in affinity.latest if newest.node_id == claim.node_id], now)
     return advice.for_task_without_data(view, service, task, found, claim, node, restore, waits=waits)
 
 

@@ -78,7 +78,7 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
     if (node := view.get(NODES, claims[0].node_id)) is not None and node.spec.availability is not Availability.ACTIVE:
         activate = remedies.activate_node(view, node)
         yield f"to get it back on node {node.name}, first have an admin run {activate.quoted}", activate
-    if (restore := restore_advice(view, volumes, now)) is not None:
+    if (restore := restore_advice(view, claims, now)) is not None:
         yield restore.fix, restore.remedies[0]
     if holder is not None:
         use_copy = remedies.use_copies(view, held, holder, is_newer=False)

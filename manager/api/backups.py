@@ -19,7 +19,7 @@ from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import MIN_SPEC_ID_PREFIX, find_named, find_service
 from swarmpy.manager.backups import guard, plan
 from swarmpy.manager.backups.calls import BackupCalls
-from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use, is_named_after
+from swarmpy.manager.backups.coverage import BackupSubject, coverage, is_named_after
 from swarmpy.manager.backups.histories import choose_history, reader_stamp
 from swarmpy.manager.backups.names import resolve
 from swarmpy.manager.backups.owners import claim_target
@@ -36,6 +36,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.volumes.written_data import remote_volumes, written_data
 from swarmpy.model.access.users import Role
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, swarm_status_id
 from swarmpy.model.storage.backup_guard import BackupGuard
@@ -161,9 +162,10 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
 
     async def ListPoints(self, request: pb.ListPointsRequest, context: Any) -> pb.ListPointsResponse:
         view = unfiltered(self._store.view())
-        access = unseal_access(view, target_of_volume(view, request.volume, request.target))
+        volume = resolve(view, request.volume)
+        access = unseal_access(view, target_of_volume(view, volume, request.target))
         response = pb.ListPointsResponse()
-        for point in await self._calls.list_points(repository_access(access, request.volume)):
+        for point in await self._calls.list_points(repository_access(access, volume)):
             fill(response.points.add(), point)
         return response
 
@@ -179,7 +181,7 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         work, now = BackupWork(request.work), self._clock.now()
 
         def change(tx: Transaction) -> None:
-            for covered in _covered_by(tx, request.ref):
+            for covered in _with_work(tx, request.ref, work):
                 status = plan.request(tx, covered, work, now, by_admin=current_caller().is_admin)
                 if status.problem or (work is BackupWork.TRIAL and status.latest is None):
                     raise precondition(f"{status.label}: {status.problem or 'it has no backup yet: make one first'}")
@@ -187,11 +189,12 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         await self._store.update(change, request_id=checked_request_id(request))
         view = unfiltered(self._store.view())
         return _list_response(
-            filter(None, (view.get(BACKUPS, covered.id) for covered in _covered_by(view, request.ref)))
+            filter(None, (view.get(BACKUPS, covered.id) for covered in _with_work(view, request.ref, work)))
         )
 
     async def AcceptVolume(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
-        view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
+        view, request_id = self._store.view(), checked_request_id(request)
+        volume = resolve(view, request.volume)
         has_diverged = (stored := view.get(BACKUPS, volume)) is not None and stored.has_diverged
         if not has_diverged and await self._store.update(partial(_accept_narrowings, volume)):
             return pb.BackupsResponse()
@@ -240,7 +243,8 @@ class BackupsServicer(backups_pb2_grpc.BackupsServicer):
         return chosen
 
     async def DeleteBackups(self, request: pb.VolumeBackupsRequest, context: Any) -> pb.BackupsResponse:
-        view, volume, request_id = self._store.view(), request.volume, checked_request_id(request)
+        view, request_id = self._store.view(), checked_request_id(request)
+        volume = resolve(view, request.volume)
         if not volume:
             raise invalid("name the volume whose backups are to be deleted")
         target = target_of_volume(view, volume, request.target)
@@ -311,16 +315,26 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
     statuses = {backup.id: retired for backup in view.all(BACKUPS) if (retired := plan.retired(backup, True, now))}
     statuses |= {key: plan.reconciled(view.get(BACKUPS, key), covered, now) for key, covered in coverage(view).items()}
     yield from statuses.values()
+    saved = {(status.source or status.volume, status.node) for status in statuses.values() if status.schedule}
     for service in view.all(SERVICES):
-        for claim in {(claim.source, claim.node_id): claim for claim in data_in_use(view, service)}.values():
-            name, node, status = claim.source, claim.node_name, statuses.get(claim.source)
-            if (
-                not claim.is_void
-                and not is_system_path(name)
-                and (status is None or (status.schedule and status.node != node))
-            ):
+        row, has_policy = BackupStatus(id="", service=service.name, stack=service.stack), bool(service.spec.backup)
+        for data in {(data.source, data.claim.node_id): data for data in written_data(view, service)}.values():
+            name, node, status = data.source, data.claim.node_name, statuses.get(data.name)
+            left_out = data.omission.value if data.omission and has_policy else ""
+            is_listed = (name, node) in saved or (status is not None and not status.schedule and not left_out)
+            if not is_listed and (left_out or not (data.claim.is_void or is_system_path(name))):
                 row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
-                yield BackupStatus(id=row_id, volume=name, service=service.name, stack=service.stack, node=node)
+                yield replace(row, id=row_id, volume=name, node=node, left_out=left_out)
+        for name, omission in remote_volumes(service).items() if has_policy else ():
+            yield replace(row, id=f"{name}@", volume=name, left_out=omission.value)
+
+
+def _with_work(view: StoreView, ref: str, work: BackupWork) -> Iterator[BackupSubject]:
+    """Yield the subjects of a requested run. A directory that has always been left out has nothing to verify."""
+    for covered in _covered_by(view, ref):
+        status = view.get(BACKUPS, covered.id)
+        if work is BackupWork.BACKUP or status is None or status.latest or not status.left_out:
+            yield covered
 
 
 def _covered_by(view: StoreView, ref: str) -> list[BackupSubject]:
@@ -340,16 +354,17 @@ def _covered_by(view: StoreView, ref: str) -> list[BackupSubject]:
     if service.spec.backup is None:
         fix = f"run `swarmpy service update --backup-schedule @daily {service.name}`"
         raise precondition(f"service {service.name} has no backup settings: {fix}")
-    volumes = {claim.source for claim in data_in_use(view, service)}
-    if found := [subject for subject in covered if subject.claim and subject.claim.source in volumes]:
+    written = list(written_data(view, service))
+    places = {(data.source, data.claim.node_id) for data in written if not data.omission}
+    if found := [subject for subject in covered if subject.claim and (subject.source, subject.claim.node_id) in places]:
         return found
+    if written and not places:
+        raise precondition(f"the backups of {service.name} leave out all that it writes to: see `swarmpy backup ls`")
     raise precondition(f"service {service.name} has no data yet: wait until one of its tasks has started")
 
 
 def _covered_volume(view: StoreView, volume: str) -> BackupSubject | None:
-    return next(
-        (subject for subject in coverage(view).values() if subject.claim and subject.claim.source == volume), None
-    )
+    return next((subject for subject in coverage(view).values() if subject.claim and subject.name == volume), None)
 
 
 def _check_backups_are_unused(view: StoreView, volume: str, target: BackupTarget) -> None:
@@ -412,6 +427,6 @@ def _without_commands(status: BackupStatus) -> BackupStatus:
 
 def _list_response(statuses: Iterable[BackupStatus]) -> pb.ListBackupsResponse:
     response = pb.ListBackupsResponse()
-    for status in sorted(statuses, key=lambda status: (status.volume, status.target, status.node)):
+    for status in sorted(statuses, key=lambda status: (status.source or status.volume, status.target, status.node)):
         fill(response.backups.add(), _without_commands(status))
     return response

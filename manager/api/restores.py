@@ -64,7 +64,8 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
             target = target_of_volume(self._store.view(), volume, request.target)
             files = BackupFiles(self._store, self._clock, self._calls, volume, target)
             return await files.restore(request, new_id(self._random_bytes))
-        request_id, backups = checked_request_id(request), await self._select_backups(request, _volumes(request))
+        request_id, volumes = checked_request_id(request), _volumes(self._store.view(), request)
+        backups = await self._select_backups(request, volumes)
 
         def change(tx: Transaction) -> VolumeTransfer:
             transfer = requests.create(tx, self._checked_transfer(tx, request, backups), self._clock.now())
@@ -76,7 +77,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         return response
 
     async def PlanRestore(self, request: pb.RestoreVolumesRequest, context: Any) -> pb.PlanRestoreResponse:
-        backups = await self._select_backups(request, _volumes(request))
+        backups = await self._select_backups(request, _volumes(self._store.view(), request))
         view = self._store.view()
         transfer = self._checked_transfer(view, request, backups)
         running = (user for user in affected_users(view, transfer) if user.task.is_wanted and user.task.node_id)
@@ -206,9 +207,9 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         return {node_id: task.result() for node_id, task in tasks.items()}
 
 
-def _volumes(request: pb.RestoreVolumesRequest) -> list[str]:
+def _volumes(view: StoreView, request: pb.RestoreVolumesRequest) -> list[str]:
     """Return the volumes to restore, each once. Raises INVALID_ARGUMENT."""
-    volumes = list(dict.fromkeys(request.volumes))
+    volumes = list(dict.fromkeys(resolve(view, ref) for ref in request.volumes[: MAX_VOLUMES + 1]))
     if not 0 < len(volumes) <= MAX_VOLUMES:
         raise invalid(f"name 1 to {MAX_VOLUMES} volumes to restore")
     if request.new_name and len(volumes) > 1:

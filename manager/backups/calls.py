@@ -20,7 +20,7 @@ from swarmpy.backup.restic.repository import Repository, Write, open_repository
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.backups.images import HeldImage, save_images
 from swarmpy.model.spec.backup_policy import BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint, SavedBackup
+from swarmpy.model.storage.backup import BackupPoint, BackupSource, SavedBackup
 from swarmpy.model.storage.backup_files import PathRestore, RestoredFiles
 from swarmpy.model.storage.backup_history import OwnerRecord
 from swarmpy.model.storage.backup_target import RepositoryAccess
@@ -62,6 +62,7 @@ class BackupCalls(Protocol):
         task_id: str,
         hostname: str,
         pinned: Sequence[str],
+        sources: Sequence[BackupSource],
     ) -> list[SavedBackup]: ...
 
     async def verify(
@@ -78,6 +79,11 @@ class BackupCalls(Protocol):
     async def restore_files(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str
     ) -> None: ...
+
+    async def restore_directory(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, path: str, transfer_id: str
+    ) -> None:
+        """Put a backup's files beside a directory of a node, for a transfer's swap. An empty `point` removes them."""
 
     async def load_dump(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
@@ -166,9 +172,10 @@ class ResticCalls:
         task_id: str,
         hostname: str,
         pinned: Sequence[str],
+        sources: Sequence[BackupSource],
     ) -> list[SavedBackup]:
         async with self._connect(node_id) as node:
-            return await node.backups.save(repositories, policy, task_id, hostname, pinned)
+            return await node.backups.save(repositories, policy, task_id, hostname, pinned, sources)
 
     async def verify(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool, part: int
@@ -192,6 +199,12 @@ class ResticCalls:
     async def restore_files(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str) -> None:
         async with self._connect(node_id) as node:
             await node.backups.restore_files(repository, point, volume)
+
+    async def restore_directory(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, path: str, transfer_id: str
+    ) -> None:
+        async with self._connect(node_id) as node:
+            await node.backups.restore_directory(repository, point, path, transfer_id)
 
     async def load_dump(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]

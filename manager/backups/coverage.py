@@ -1,7 +1,8 @@
-"""What is backed up: the volumes that services' policies cover, where each one is, and the swarm's state. Pure."""
+"""What is backed up: the volumes and directories that services' policies cover, and the swarm's state. Pure."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
@@ -9,17 +10,24 @@ from msgspec import structs
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.location import claims_by, locate, newest_first
-from swarmpy.manager.volumes.users import claimed_mount
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.volumes.written_data import WrittenData, written_data
+from swarmpy.model import features
+from swarmpy.model.cluster.node import runs_last_release
 from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.service_spec import Mount
-from swarmpy.model.states import TaskState
-from swarmpy.model.storage.backup import barred_status_id, swarm_status_id
+from swarmpy.model.storage.backup import (
+    MAX_UNNAMED_BYTES,
+    BackupSource,
+    BackupStatus,
+    barred_status_id,
+    swarm_status_id,
+)
+from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, names_mount
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership
-from swarmpy.model.storage.image_volumes import is_image_volume
+from swarmpy.model.storage.image_volumes import is_image_volume, is_sent_volume
 from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim
@@ -28,12 +36,18 @@ from swarmpy.model.workload.service import Service
 
 @dataclass(frozen=True, slots=True)
 class BackupSubject:
-    """A volume that is to be backed up, or the swarm's state if `claim` is None.
+    """A volume or directory that is to be backed up, or the swarm's state if `claim` is None.
 
     Attributes:
         id: the id of its `BackupStatus`.
         problem: why the settings allow no backup, with the fix.
         stacks: the stacks of all services that back up the volume.
+        name: the name of its backups, which is also `id` unless another stack owns them.
+        source: the volume's name, or the directory's path.
+        is_copy: other nodes have their own copies of the source, with separate backups.
+        exclude: the patterns of the files to leave out.
+        is_dumped: a dump is saved instead of the files.
+        is_included: the policy names the source, so that it is saved whatever its size.
     """
 
     id: str
@@ -44,6 +58,18 @@ class BackupSubject:
     problem: str = ""
     labels: Mapping[str, str] = field(default_factory=dict)
     stacks: frozenset[str] = frozenset()
+    name: str = ""
+    source: str = ""
+    is_copy: bool = False
+    exclude: tuple[str, ...] = ()
+    is_dumped: bool = False
+    is_included: bool = False
+
+    def on_node(self, status: BackupStatus) -> BackupSource:
+        """Return what the node is to save. A directory that has a backup is saved however much it grows."""
+        is_limited = self.source.startswith("/") and not (self.is_included or self.is_dumped or status.latest)
+        max_bytes = MAX_UNNAMED_BYTES if is_limited else 0
+        return BackupSource(path=self.source, exclude=self.exclude, max_bytes=max_bytes, is_dumped=self.is_dumped)
 
     @property
     def is_confined(self) -> bool:
@@ -66,7 +92,8 @@ def coverage(view: StoreView) -> dict[str, BackupSubject]:
     ):
         for volume in _covered_volumes(view, service):
             by_volume.setdefault(volume.id, []).append(volume)
-    volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(by_volume.values()))
+    candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(view, subjects)]
+    volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(candidates))
     covered = {volume.id: volume for volume in volumes}
     for target in all_targets(view):
         if target.is_read_only and target.ownership in (Ownership.OWN, Ownership.FOREIGN):
@@ -111,43 +138,41 @@ def _barred_if_foreign(view: StoreView, covered: BackupSubject) -> BackupSubject
     return replace(covered, id=barred_status_id(status.volume, service.stack), problem=problem)
 
 
-def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
-    """Return where each replica's newest data is, as a map from volume claim to mount, ordered by replica slot.
-
-    A claim records which node has a replica's data in one volume or directory. Replicas that were removed by scaling
-    down are left out, since their data no longer changes. They are included only if the service has no replicas left.
-    """
-    name = service.name.casefold()
-    if not (claimed := {claim.slot for claim in claims_by(view, "service", name)}):
-        return {}
-    slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
-    locations = (location for slot in slots or claimed for location in locate(view, name, slot).values())
-    # If a replica's volume is now on a file server, its newest claim says that it has no local data (`is_void`). Use
-    # that claim, not an older local one.
-    claims = filter(
-        None, (location.history[0] if slots and location.history[0].is_void else location.own for location in locations)
-    )
-    newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
-    by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
-    return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}
+def _by_copy(view: StoreView, subjects: Sequence[BackupSubject]) -> Iterator[list[BackupSubject]]:
+    """Group the candidates for one name by node, and give each node's copy a name of its own if there are several."""
+    claims = {subject.claim.node_id: subject.claim for subject in subjects if subject.claim}
+    is_global = any(subject.claim and not subject.claim.slot for subject in subjects)
+    if len(claims) == 1 and not is_global:
+        yield list(subjects)
+        return
+    namesakes = Counter(claim.node_name for claim in claims.values())
+    for node_id, claim in claims.items():
+        name = copy_backup_name(subjects[0].name, claim.node_name if namesakes[claim.node_name] == 1 else node_id)
+        here = [subject for subject in subjects if subject.claim and subject.claim.node_id == node_id]
+        problem = f"several nodes have their own data under this name ({', '.join(sorted(namesakes))})"
+        if cluster_level(view) < features.BACKUP_SCOPE:  # COMPAT(0.10.0)
+            problem += ": finish the upgrade with `swarmpy swarm upgrade --finalize`, after which each is saved"
+            yield [replace(subject, problem=subject.problem or problem) for subject in subjects]
+            return
+        problem = f"{problem}: upgrade node {claim.node_name}" if runs_last_release(view.get(NODES, node_id)) else ""
+        yield [replace(s, id=name, name=name, is_copy=True, problem=s.problem or problem) for s in here]
 
 
 def _one_for_each_volume(candidates: Collection[Sequence[BackupSubject]]) -> Iterator[BackupSubject]:
     """Yield one backup subject for each volume, given one candidate for each service that writes to the volume.
 
     The best policy is chosen, with the longest retention. A replica's volumes are saved with one policy, so the
-    retention of a shared volume extends to the replica's other volumes.
+    retention of a shared volume extends to the replica's other volumes. A file is left out only if every policy
+    excludes it.
     """
     keeps: dict[str, list[float]] = {}
     for sharing in candidates:
-        for subject in sharing:
-            keeps.setdefault(subject.service_name, []).extend(other.policy.keep_s for other in sharing)
+        for service_name in {subject.service_name for subject in sharing}:
+            keeps.setdefault(service_name, []).extend({other.policy.keep_s for other in sharing})
     for sharing in candidates:
         chosen = min(sharing, key=_rank) if len(sharing) > 1 else sharing[0]
-        if len({subject.claim and subject.claim.node_id for subject in sharing}) > 1:
-            services = " and ".join(subject.service_name for subject in sharing)
-            fix = "give each its own volume, or keep them on one node"
-            chosen = replace(chosen, problem=f"{services} have different data under this name, on several nodes: {fix}")
+        exclude = tuple(pattern for pattern in chosen.exclude if all(pattern in other.exclude for other in sharing))
+        chosen = replace(chosen, exclude=exclude, is_included=any(subject.is_included for subject in sharing))
         policy = structs.replace(chosen.policy, keep_s=_longest(keeps[chosen.service_name]))
         yield replace(
             chosen, policy=policy, stacks=frozenset(subject.service.stack for subject in sharing if subject.service)
@@ -159,7 +184,7 @@ def _rank(covered: BackupSubject) -> tuple[bool, bool, float]:
 
     A working policy is best, then a policy that saves all files instead of a dump, then the most frequent policy.
     """
-    return bool(covered.problem), covered.policy.mode is BackupMode.DUMP, backup_interval_s(covered.policy)
+    return bool(covered.problem), covered.is_dumped, backup_interval_s(covered.policy)
 
 
 def _longest(keeps_s: Collection[float]) -> float:
@@ -170,28 +195,43 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
     policy = service.spec.backup
     assert policy is not None
     target = find_target(view, policy.target)
-    mounts = data_in_use(view, service)
-    by_volume: dict[str, list[VolumeClaim]] = {}
-    for claim, mount in mounts.items():
-        # A dump backs up only the named volume, not the volumes that the image declares.
-        is_outside_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount)
-        if not claim.is_directory and not mount.driver_options and not is_outside_dump:
-            by_volume.setdefault(claim.source, []).append(claim)
-    for name, claims in by_volume.items():
-        labels = {key: value for key, value in mounts[claims[0]].labels.items() if "{{" not in value}
-        problem = _problem(view, policy, target, claims) or _dump_problem(service, policy, mounts[claims[0]])
-        yield BackupSubject(name, policy, target, service, claims[0], problem, labels)
+    spec, seen = service.effective_spec, set[tuple[str, str]]()
+    dumped = {mount.source for mount in dumped_mounts(spec)} if policy.mode is BackupMode.DUMP else set()
+    for data in written_data(view, service):
+        claim, mount = data.claim, data.mount
+        # The volumes that an image declares hold the database that the dump stands for.
+        is_in_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount) and not is_sent_volume(mount)
+        if data.omission or is_in_dump or (data.name, claim.node_id) in seen:
+            continue
+        seen.add((data.name, claim.node_id))
+        is_dumped = mount.source in dumped
+        yield BackupSubject(
+            data.name,
+            policy,
+            target,
+            service,
+            claim,
+            _problem(view, policy, target, data) or (_dump_problem(service, dumped, mount) if is_dumped else ""),
+            {key: value for key, value in mount.labels.items() if "{{" not in value},
+            name=data.name,
+            source=data.source,
+            exclude=data.exclude,
+            is_dumped=is_dumped,
+            is_included=any(names_mount(entry, spec, mount) for entry in policy.include),
+        )
 
 
-def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:
+def _dump_problem(service: Service, sources: Collection[str], dumped: Mount) -> str:
     """Return why a dump could not be restored, or an empty string if it could.
 
     A dump is loaded into the named volume, so it cannot restore a volume that is mounted inside that one
     because the image declares it with `VOLUME`.
     """
+    if len(sources) > 1:
+        return f"a dump stands for one of {', '.join(sorted(sources))}: exclude the others, or use the mode pause"
     below = f"{normalize_path(dumped.target)}/"
     for mount in filter(is_image_volume, service.effective_spec.task.container.mounts):
-        if policy.mode is BackupMode.DUMP and mount.target.startswith(below):
+        if mount.target.startswith(below) and not is_sent_volume(mount):
             return (
                 f"a dump could not be restored, because {mount.target} is the volume {mount.source}: mount that there "
                 f"by name instead of {dumped.source}, or use the mode pause"
@@ -199,19 +239,13 @@ def _dump_problem(service: Service, policy: BackupPolicy, dumped: Mount) -> str:
     return ""
 
 
-def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None, claims: Sequence[VolumeClaim]) -> str:
+def _problem(view: StoreView, policy: BackupPolicy, target: BackupTarget | None, data: WrittenData) -> str:
     if target is None:
         return missing_target(policy.target)
     if target.is_read_only:
         return target.write_problem
-    if len({claim.node_id for claim in claims}) > 1:
-        nodes = ", ".join(sorted({claim.node_name for claim in claims}))
-        return (
-            f"the replicas have different data under this name (on {nodes}): put {{{{.Task.Slot}}}} in the volume's "
-            "name, or keep the replicas on one node"
-        )
-    if claims[0].is_missing:
-        restore = remedies.restore_volumes([claims[0].source]).quoted
-        return f"node {claims[0].node_name} no longer has the volume's data: mount its disk again, or run {restore}"
-    node = view.get(NODES, claims[0].node_id)
+    if data.claim.is_missing:
+        restore = remedies.restore_volumes([data.source]).quoted
+        return f"node {data.claim.node_name} no longer has the volume's data: mount its disk again, or run {restore}"
+    node = view.get(NODES, data.claim.node_id)
     return "" if node is None else node.outdated_message

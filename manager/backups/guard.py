@@ -27,12 +27,13 @@ from msgspec.structs import replace
 
 from swarmpy.backup.restic.snapshots import MIN_KEPT
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use
+from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.backups.targets import find_target
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.volumes.written_data import written_data
 from swarmpy.model import features
 from swarmpy.model.access.users import LOCAL_USER
 from swarmpy.model.deploys.protection import backup_interval_s
@@ -140,7 +141,7 @@ def _without_backups(view: StoreView, status: BackupStatus, now: float, *, by_ad
     policies = [
         service.spec.backup
         for service in view.find(SERVICES, "stack", status.stack)
-        if any(claim.source == _source(status) for claim in data_in_use(view, service))
+        if any(data.source == _source(status) for data in written_data(view, service))
     ]
     if not policies or any(p and not _narrowing(guard.policy, _with_target(view, p), now) for p in policies):
         return status

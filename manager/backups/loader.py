@@ -31,7 +31,8 @@ from swarmpy.model.spec.service_spec import (
 )
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import RestoredBackup
-from swarmpy.model.storage.mounts import backed_up_mounts
+from swarmpy.model.storage.backup_scope import dumped_mounts
+from swarmpy.model.storage.mounts import backed_up_mounts, node_directory
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import loader_name
 from swarmpy.model.workload.service import Service, version_id
@@ -52,11 +53,12 @@ def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Ser
 
 def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
     """Return the spec of the task that loads a dump. It has no network, and can write only to the staging volume."""
-    (volume,), dumped = transfer.volumes, backed_up_mounts(spec.task)
+    (volume,), dumped = transfer.volumes, dumped_mounts(spec)
 
     def isolated(mount: Mount) -> Mount:
         if mount in dumped:
-            return replace(mount, source=transfer.staging_name(volume))
+            plain = Mount(type=MountType.VOLUME, target=mount.target) if node_directory(mount) else mount
+            return replace(plain, source=transfer.staging_name(volume))
         return replace(mount, read_only=True) if mount.source and mount.type is not MountType.TMPFS else mount
 
     container = spec.task.container

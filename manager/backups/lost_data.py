@@ -12,11 +12,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.manager.backups.coverage import data_in_use
-from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
+from swarmpy.manager.volumes.written_data import data_in_use, status_of
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.backup import LostData
@@ -55,7 +55,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     found = []
     for claim in claims.values():
         host = hosts.get(claim.node_id) if claim.is_directory else _host_with(view, claim, inventory)
-        status = view.get(BACKUPS, claim.source)
+        status = status_of(view, claim)
         found.append(
             LostData(
                 source=claim.source,
@@ -64,7 +64,8 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
                 old_node_name=claim.node_name,
                 node_id=host.id if host else "",
                 node_name=host.name if host else "",
-                has_backups=status is not None and bool(status.target),
+                has_backups=status is not None and bool(status.target) and not status.directory,
+                backup=status.volume if status is not None and status.source and status.latest else "",
             )
         )
     return found

@@ -11,13 +11,14 @@ from swarmpy.model.storage.mounts import normalize_source
 
 
 def resolve(view: StoreView, ref: str) -> str:
-    """Return the name of the backups that `ref` stands for. A name that the caller sees no status for is returned as is.
+    """Return the name of the backups that `ref` stands for. A name without a visible status is returned as is.
 
     Raises:
         SwarmError: INVALID_ARGUMENT if `ref` fits several backups, as for a volume of which each node has its own copy;
             NOT_FOUND for a path without backups.
     """
-    ref = normalize_source(ref)
+    if not (ref := normalize_source(ref)):
+        return ref
     statuses = [status for status in visible(view).all(BACKUPS) if status.volume and not status.is_barred]
     found = [status for status in statuses if ref in (status.volume, status.name, status.source)]
     if not found:

@@ -29,7 +29,6 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import is_reachable
-from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.schedule import is_too_far_ahead, next_run_after
 from swarmpy.model.spec.service_spec import Schedule
 from swarmpy.model.states import TaskState
@@ -98,7 +97,10 @@ def reconciled(status: BackupStatus | None, covered: BackupSubject, now: float) 
         backup = replace(status.backup, next_at=next_at)
         status = replace(status, schedule=schedule.cron, backup=backup, overdue_at=next_at + OVERDUE_AFTER_S)
     if service is not None and claim is not None:
-        status = replace(status, volume=claim.source, service=service.name, stack=service.stack, node=claim.node_name)
+        status = replace(status, volume=covered.name, service=service.name, stack=service.stack, node=claim.node_name)
+        status = replace(
+            status, source="" if covered.source == covered.name else covered.source, is_copy=covered.is_copy
+        )
     return replace(status, problem=covered.problem, labels=dict(covered.labels))
 
 
@@ -114,7 +116,15 @@ def _unscheduled(status: BackupStatus) -> BackupStatus:
         WorkStatus(requested=work.requested, served=work.requested) for work in (status.backup, status.trial)
     )
     return replace(
-        status, schedule="", problem="", retention_error="", image_error="", overdue_at=0.0, backup=backup, trial=trial
+        status,
+        schedule="",
+        problem="",
+        left_out="",
+        retention_error="",
+        image_error="",
+        overdue_at=0.0,
+        backup=backup,
+        trial=trial,
     )
 
 
@@ -181,11 +191,15 @@ def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> 
     if saved.is_first:  # the repository is new, so earlier trial restores say nothing about it
         status = with_work(status, BackupWork.TRIAL, next_at=0.0, ended_at=0.0, error="", failures=0)
     overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
+    if saved.left_out:
+        return replace(status, left_out=saved.left_out, overdue_at=overdue_at)
     if saved.is_overtaken:  # a restore would not choose this backup, so make another at once
         status = with_work(status.without_history(), BackupWork.BACKUP, next_at=status.backup.ended_at)
     return replace(
         status,
         latest=saved.point,
+        left_out="",
+        pause_s=saved.pause_s,
         has_diverged=saved.has_diverged,
         retention_error=saved.retention_error,
         image_error=saved.image_error,
@@ -329,7 +343,7 @@ def _follows_repair(view: StoreView, job: Job, now: float) -> bool:
     shrunk = (status for subject in job.covered if (status := _status(view, subject)).shrinkage)
     return job.work is BackupWork.BACKUP and any(
         transfer.is_committed
-        and status.volume in transfer.volumes
+        and (status.source or status.volume) in transfer.volumes
         and status.backup.ended_at < transfer.updated_at <= now
         for status in shrunk
         for transfer in view.all(VOLUME_TRANSFERS)
@@ -344,12 +358,13 @@ def _job(view: StoreView, work: BackupWork, group: list[BackupSubject]) -> Job:
     if not is_reachable(node):
         obstacle = f"node {claim.node_name}, which has the data, is down or removed: see `swarmpy alert issues`"
         return Job(work, tuple(group), obstacle=obstacle)
-    if work is BackupWork.TRIAL or group[0].policy.mode is not BackupMode.DUMP:
+    if work is BackupWork.TRIAL or not any(subject.is_dumped for subject in group):
         return Job(work, tuple(group))
-    for task in view.find(TASKS, "slot", f"{service.id}/{claim.slot}"):
+    for task in view.find(TASKS, "slot", f"{service.id}/{claim.slot or node.id}"):
         if task.state is TaskState.RUNNING and task.is_wanted and task.node_id == node.id:
             return Job(work, tuple(group), task_id=task.id)
-    obstacle = f"{service.name}.{claim.slot} has no running task for the dump: see `swarmpy service ps {service.name}`"
+    replica = f"{service.name}.{claim.slot or node.name}"
+    obstacle = f"{replica} has no running task for the dump: see `swarmpy service ps {service.name}`"
     return Job(work, tuple(group), obstacle=obstacle)
 
 

@@ -18,7 +18,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.users import is_away
-from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.backup import BackupPoint, RestoredBackup
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.model.storage.volume_transfer import VolumeTransfer, staging_labels
 from swarmpy.model.workload.task import sanitize_text
@@ -51,10 +51,14 @@ class BackupSource:
     async def _stage(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-            if volume != backup.volume and volume in await self._calls.list_volumes(transfer.node_id):
+            is_renamed = volume != backup.volume and not transfer.restores_node_data
+            if is_renamed and volume in await self._calls.list_volumes(transfer.node_id):
                 raise precondition(f"node {transfer.node_name} already has a volume {volume}: choose another name")
             if backup.point.is_stream:
                 await self._load_dump(replace(transfer, volumes=(volume,), backups=(backup,)), volume, backup)
+            elif backup.directory:
+                repository, path = self._repository(backup), backup.directory
+                await self._calls.restore_directory(transfer.node_id, repository, backup.point, path, transfer.id)
             else:
                 staging = await self._create_staging(transfer, volume, backup)
                 await self._calls.restore_files(transfer.node_id, self._repository(backup), backup.point, staging)
@@ -64,6 +68,12 @@ class BackupSource:
 
     async def discard(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
+        for backup in transfer.backups:
+            if backup.directory and not is_away(self._store.view(), transfer.node_id):
+                repository, nothing = self._repository(backup), BackupPoint(id="")
+                await self._calls.restore_directory(
+                    transfer.node_id, repository, nothing, backup.directory, transfer.id
+                )
 
     def _repository(self, backup: RestoredBackup) -> RepositoryAccess:
         view = self._store.view()

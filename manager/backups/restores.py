@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import combinations
 
 from msgspec.structs import replace
 
@@ -15,13 +16,14 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims, requests
 from swarmpy.manager.volumes.companions import party
-from swarmpy.manager.volumes.location import claims_by
+from swarmpy.manager.volumes.location import claims_by, locate
 from swarmpy.manager.volumes.transitions import hand_over
 from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import Availability
 from swarmpy.model.storage.backup import LostData, RestoredBackup
+from swarmpy.model.storage.backup_scope import overlaps
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 
 
@@ -44,11 +46,12 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
     if new_name and (holders := data_nodes(view, new_name)):
         node = requests.node_name(view, holders[0])
         raise precondition(f"volume {new_name} already has data, on node {node}: choose a name that is not in use")
-    volumes = tuple(new_name or backup.volume for backup in backups)
-    covered = coverage(view)
-    old_nodes = sorted(
-        {node_id for volume in volumes for node_id in _backed_up_nodes(view, volume, covered.get(volume))}
-    )
+    covered, saved = coverage(view), [new_name or backup.volume for backup in backups]
+    volumes = tuple(_destination(view, name, covered.get(name)) for name in saved)
+    old_nodes = sorted({node_id for name in saved for node_id in _backed_up_nodes(view, name, covered.get(name))})
+    for first, second in combinations(volumes, 2) if len(old_nodes) <= 1 else ():
+        if overlaps(first, second):
+            raise precondition(f"{first} and {second} have the same files: restore only one of them")
     if len(old_nodes) > 1:
         names = ", ".join(sorted(requests.node_name(view, node_id) for node_id in old_nodes))
         raise precondition(f"the data is on several nodes ({names}): restore the volumes of one replica at a time")
@@ -57,7 +60,7 @@ def new_transfer(view: StoreView, transfer_id: str, backups: Sequence[RestoredBa
         kind=TransferKind.RESTORE,
         volumes=volumes,
         old_node_id=next(iter(old_nodes), ""),
-        backups=tuple(_completed(view, backup, volume) for backup, volume in zip(backups, volumes, strict=True)),
+        backups=tuple(_completed(view, backup, name) for backup, name in zip(backups, saved, strict=True)),
     )
 
 
@@ -80,7 +83,7 @@ def default_node(view: StoreView, transfer: VolumeTransfer) -> str:
     nodes = _backed_up_nodes(view, volume, coverage(view).get(volume))
     node = view.get(NODES, nodes[0]) if nodes else None
     if node is None or is_lost(node):
-        return ""
+        return _node_of_other_data(view, transfer)
     is_missing = any(claim.is_missing and claim.node_id == node.id for claim in current_claims(view, transfer.volumes))
     return "" if is_missing and node.spec.availability is not Availability.ACTIVE else node.id
 
@@ -118,7 +121,8 @@ def check_replicas_stay_whole(view: StoreView, transfer: VolumeTransfer) -> None
         raise precondition(f"volume {volume} would have to go to node {transfer.node_name} as well: {fix}")
     owners = {claim.owner for claim in current_claims(view, transfer.volumes)}
     for claim in only_copies(view, transfer.old_node_id):
-        if claim.is_local and claim.owner in owners and claimed_mount(view, claim):
+        is_left = claim.is_local and claim.source not in transfer.volumes
+        if is_left and claim.owner in owners and claimed_mount(view, claim):
             raise precondition(f"{claim.service}.{claim.slot} also has data in {claim.location}: restore in place")
 
 
@@ -130,12 +134,40 @@ def return_to_data(tx: Transaction, found: Sequence[LostData]) -> None:
         hand_over(tx, lost.source, lost.old_node_id, node)
 
 
+def _destination(view: StoreView, name: str, covered: BackupSubject | None) -> str:
+    """Return the volume or directory that the backups with this name are restored to, as claims call it."""
+    if covered is not None and covered.claim is not None:
+        return covered.claim.source
+    status = view.get(BACKUPS, name)
+    return status.source if status is not None and status.source else name
+
+
+def _node_of_other_data(view: StoreView, transfer: VolumeTransfer) -> str:
+    """Return the node to which a lost replica's other data has been restored, since directories are restored apart.
+
+    Raises if no replica is known to need the data, as for a global service: any other node may have its own.
+    """
+    lost = [claim for claim in current_claims(view, transfer.volumes) if claim.node_id == transfer.old_node_id]
+    if transfer.restores_node_data and not any(claim.slot for claim in lost):
+        raise precondition(f"the node that had {transfer.name} is down or removed: choose another with --node")
+    for claim in lost:
+        for other in filter(None, (location.own for location in locate(view, *claim.owner).values())):
+            is_restored = other.is_pinned and not is_lost(view.get(NODES, other.node_id))
+            if is_restored and (transfer.directories or other.is_directory):
+                return other.node_id
+    return ""
+
+
 def _backed_up_nodes(view: StoreView, volume: str, covered: BackupSubject | None) -> list[str]:
     """Return the nodes that have the backed-up data of a volume.
 
     Two kinds of node are left out: nodes where a service without backups has its own volume of the same name, and nodes
     where the replicas of a lost node have restarted without their data.
     """
+    if (status := view.get(BACKUPS, volume)) is not None and status.source:  # a directory, or a node's copy
+        if covered is not None and covered.claim is not None:
+            return [covered.claim.node_id]
+        return [node.id for node in sorted(view.find(NODES, "name", status.node), key=is_lost)[:1]]
     nodes = data_nodes(view, volume)
     if covered is not None and covered.claim is not None and not covered.problem and covered.claim.node_id in nodes:
         return [covered.claim.node_id]
@@ -153,7 +185,9 @@ def _completed(view: StoreView, backup: RestoredBackup, volume: str) -> Restored
     is deployed yet.
     """
     status = view.get(BACKUPS, volume)
-    backup = replace(backup, labels={} if status is None else status.labels)
+    backup = replace(
+        backup, labels={} if status is None else status.labels, directory=status.directory if status else ""
+    )
     if not backup.point.is_stream:
         return replace(backup, service_id="")
     if backup.service_id:  # a rollback with data has already chosen the service

@@ -19,7 +19,7 @@ from msgspec.structs import replace
 
 from swarmpy.compose.plan import STOP_MARGIN_S, DeployAction, takes_data
 from swarmpy.manager.backups import plan
-from swarmpy.manager.backups.coverage import BackupSubject, coverage, data_in_use
+from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
@@ -31,6 +31,7 @@ from swarmpy.manager.policy.update_policy import is_rollback_target
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes.written_data import data_in_use, written_data
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.deploys.protection import keep_backups
@@ -102,12 +103,12 @@ def _turn_on_backups(state: DeployState, owners: Sequence[Service]) -> Write | N
 
 
 def _covered_volumes(state: DeployState, owners: Sequence[Service]) -> dict[str, BackupSubject]:
-    """Return the services' volumes that have a backup target, by name."""
-    sources = {claim.source for owner in owners for claim in data_in_use(state.view, owner)}
+    """Return the services' volumes and directories that have a backup target, by the name of their backups."""
+    sources = {data.source for owner in owners for data in written_data(state.view, owner)}
     return {
-        covered.claim.source: covered
+        covered.name: covered
         for covered in coverage(state.view).values()
-        if covered.claim and covered.claim.source in sources and covered.target and state.deploy.stack in covered.stacks
+        if covered.source in sources and covered.target and state.deploy.stack in covered.stacks
     }
 
 
@@ -119,10 +120,15 @@ def _back_up(state: DeployState, owners: Sequence[Service], point: RestorePoint,
         assert covered.service is not None and covered.target is not None
         status = plan.reconciled(state.view.get(BACKUPS, covered.id), covered, state.now_s)
         has_ended = volume in numbers and status.backup.served >= numbers[volume]
+        if has_ended and status.left_out and not status.backup.error:
+            note = f"{status.label} was not backed up: {status.omission_error or status.left_out}"
+            events.append(DeployEvent(DeployEventKind.WARNING, covered.service_name, note=note))
+            continue
         if has_ended and status.backup.ended_at and not status.backup.error and status.latest is not None:
-            backups.append(RestoredBackup(volume, covered.target.id, status.latest, service_id=covered.service.id))
+            if not status.source:  # a directory or a node's copy is restored only on request
+                backups.append(RestoredBackup(volume, covered.target.id, status.latest, service_id=covered.service.id))
             note = f"backup {status.latest.short_id} in {status.target} ({human_bytes(status.latest.size_bytes)})"
-            events.append(DeployEvent(DeployEventKind.BACKED_UP, volume, note=note))
+            events.append(DeployEvent(DeployEventKind.BACKED_UP, status.name, note=note))
             continue
         error = covered.problem or ((status.backup.error or "its settings have changed") if has_ended else "")
         wait = Operations(state.view).wait(holds.of_backup(state.view, status, BackupWork.BACKUP), state.now_s)
@@ -193,7 +199,7 @@ def _blocks_repair(state: DeployState, covered: BackupSubject, *, is_stuck: bool
     if not is_changed and service.name not in state.run.pruned:
         return False
     ready = {task.slot for task in state.view.find(TASKS, "service_id", service.id) if task.is_endpoint}
-    if claim.slot not in ready and covered.policy.mode is BackupMode.DUMP:
+    if claim.slot not in ready and covered.is_dumped:
         return True  # the dump command could hang on a replica that is not ready
     is_failing = state.judge_current(service).result is DeployResult.FAILED  # it may be ready between two crashes
     return is_stuck and (is_failing or len(ready) < max(service.spec.mode.replicas, 1))
@@ -244,11 +250,11 @@ def _with_point(
     volumes: Mapping[str, BackupSubject],
 ) -> StackDeploy:
     notes = []
-    if unprotected := [name for name in _exposed_data(state, point) if name not in volumes]:
+    saved = {covered.claim.source for covered in volumes.values() if covered.claim}
+    if unprotected := [name for name in _exposed_data(state, point) if name not in saved]:
         notes.append(
             f"the new image of {', '.join(point.updated)} may migrate data that has no backup: "
             f"{', '.join(unprotected)}. For a way back, set `x-swarmpy.backup` and a target"
-            + (", and use named volumes" if any(name.startswith("/") for name in unprotected) else "")
         )
     if retried is not None:
         notes.append(f"a rollback with data returns to before deploy {retried.deploy_number}, the first attempt")

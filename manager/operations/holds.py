@@ -241,10 +241,11 @@ def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
 def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activity:
     """Return the activity of a backup or trial restore that is running or due."""
     run, kind = status.work(work), OperationKind(work.value)
-    claims = claims_by(view, "volume", status.volume)
-    node_id = next(
-        (claim.node_id for claim in claims if claim.node_name == status.node and not claim.is_superseded), ""
-    )
+    source = status.source or status.volume
+    claims = claims_by(view, "volume", source)
+    claimed = (claim.node_id for claim in claims if claim.node_name == status.node and not claim.is_superseded)
+    named = (node.id for node in view.find(NODES, "name", status.node) if status.source)  # a global task has no claim
+    node_id = next(claimed, "") or next(named, "")
     since = run.running_since or (status.updated_at if run.is_requested else run.next_at)
     operation = Operation(
         id=f"{kind}/{status.id}",
@@ -264,8 +265,8 @@ def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activi
         policy is not None and policy.mode is BackupMode.PAUSE for policy in policies
     )
     node = view.get(NODES, node_id) if pauses else None
-    stops = [] if node is None else list(_members_that_mount(view, node, status.volume))
-    nodes, volumes = frozenset(filter(None, (node_id,))), frozenset(filter(None, (status.volume,)))
+    stops = [] if node is None else list(_members_that_mount(view, node, source))
+    nodes, volumes = frozenset(filter(None, (node_id,))), frozenset(filter(None, (status.volume, source)))
     stage = Stage.BEGUN if run.running_since else Stage.IDLE
     return Activity(Hold(operation, stage, nodes, volumes, _member_services(view, stops)), stops=stops)
 

@@ -12,13 +12,14 @@ from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
-from swarmpy.manager.store.tables import BACKUPS, SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
 from swarmpy.manager.volumes.users import is_away
+from swarmpy.manager.volumes.written_data import status_of
 from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     MAX_START_NODES,
@@ -167,7 +168,7 @@ def _way_out(
     view: StoreView, version: ServiceVersion, task: Task, claim: VolumeClaim, obstacle: PendingReason | None
 ) -> str:
     """Return advice for a task that cannot run on the node with its data. Commands that keep the data come first."""
-    release, status = _release_advice(view, version, task, claim), view.get(BACKUPS, claim.source)
+    release, status = _release_advice(view, version, task, claim), status_of(view, claim)
     if is_away(view, claim.node_id):
         return f"to restore it, see `swarmpy alert issues`; {release}" if status and status.latest else release
     if obstacle is not None and Reason.UNMET_CONSTRAINT in obstacle.causes and not claim.is_directory:

@@ -190,6 +190,7 @@ class TransferRunner:
         """Return the volumes that a transfer has put in place, by name; None unless its node reports all of them."""
         found = ((name, self._reported_copy(transfer.node_id, name, transfer.id)) for name in transfer.volumes)
         copies = {name: copy for name, copy in found if copy is not None}
+        copies |= dict.fromkeys(transfer.directories, VolumeCopy())  # a directory has no identity
         return copies if len(copies) == len(transfer.volumes) else None
 
     async def _start(self, transfer: VolumeTransfer) -> None:

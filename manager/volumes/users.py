@@ -12,8 +12,9 @@ from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType, TaskState, VolumeAffinity
+from swarmpy.model.storage.backup_scope import overlaps
 from swarmpy.model.storage.image_volumes import is_image_volume
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mounts import node_directory, writable_mounts
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.hook import owner_name
@@ -44,6 +45,17 @@ def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str
     return {expand_source(mount, version, task, node): mount for mount in by_writability}
 
 
+def mounts_any(version: ServiceVersion, task: Task, node: Node, sources: Collection[str]) -> bool:
+    """Return whether a task would mount any of the volumes on a node, or some files of any of the directories."""
+    paths = [source for source in sources if source.startswith("/")]
+    mounted = (
+        expand_source(mount, version, task, node) if mount.type is MountType.BIND else node_directory(mount)
+        for mount in (version.task.container.mounts if paths else ())
+    )
+    is_shown = any(overlaps(source, path) for source in mounted if source for path in paths)
+    return is_shown or not mounted_volumes(version, task, node).keys().isdisjoint(sources)
+
+
 def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
     """Return the writable mount of a claim's volume or directory in the slot's next task; None if there is none."""
     node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
@@ -61,15 +73,17 @@ def next_task(service: Service, slot: int) -> Task:
 
 
 def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUser]:
-    """Yield the stored tasks that mount any of the volumes, on whichever node."""
+    """Yield the stored tasks that mount any of the volumes or directories, on whichever node."""
+    has_paths = any(volume.startswith("/") for volume in volumes)
     for version in view.all(SERVICE_VERSIONS):
         mounts = version.task.container.mounts
-        if not any(mount.source in volumes or "{{" in mount.source or is_image_volume(mount) for mount in mounts):
+        may_match = (mount.source in volumes or "{{" in mount.source or is_image_volume(mount) for mount in mounts)
+        if not (any(may_match) or (has_paths and any(map(node_directory, mounts)))):
             continue
         for task in view.find(TASKS, "service_id", version.service_id):
             if task.spec_version == version.number:
                 node = view.get(NODES, task.node_id) or Node(id=task.node_id)
-                if not mounted_volumes(version, task, node).keys().isdisjoint(volumes):
+                if mounts_any(version, task, node, volumes):
                     yield VolumeUser(task, version)
 
 
@@ -162,6 +176,6 @@ def held_by(view: StoreView, transfers: Iterable[VolumeTransfer], task: Task) ->
     for transfer in transfers:
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
         node = view.get(NODES, task.pinned_to or transfer.node_id) or Node(id=transfer.node_id)
-        if version is not None and not mounted_volumes(version, task, node).keys().isdisjoint(transfer.volumes):
+        if version is not None and mounts_any(version, task, node, transfer.volumes):
             return transfer
     return None

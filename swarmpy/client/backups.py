@@ -11,7 +11,15 @@ from swarmpy.client.call import Caller
 from swarmpy.errors import precondition
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.backup_policy import BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint, BackupStatus, BackupWork, LostData, SavedBackup, barred_status_id
+from swarmpy.model.storage.backup import (
+    BackupPoint,
+    BackupSource,
+    BackupStatus,
+    BackupWork,
+    LostData,
+    SavedBackup,
+    barred_status_id,
+)
 from swarmpy.model.storage.backup_files import BackupPiece, PathRestore, RestoredFiles
 from swarmpy.model.storage.backup_target import (
     BackupTarget,
@@ -303,11 +311,14 @@ class NodeBackups:
         task_id: str,
         hostname: str = "",
         pinned: Sequence[str] = (),
+        sources: Sequence[BackupSource] = (),
     ) -> list[SavedBackup]:
         request = pb.SaveVolumesRequest(task_id=task_id, hostname=hostname, pinned=pinned, now=self._call.clock.now())
         fill(request.policy, policy)
         for repository in repositories:
             fill(request.repositories.add(), repository)
+        for source in sources:
+            fill(request.sources.add(), source)
         response = await self._call(self._stub.SaveVolumes, request, _WORK_TIMEOUT_S)
         return [from_proto(backup, SavedBackup) for backup in response.backups]
 
@@ -331,6 +342,14 @@ class NodeBackups:
         fill(request.point, point)
         fill(request.path_restore, wanted)
         return from_proto(await self._call(self._stub.RestoreFiles, request, _WORK_TIMEOUT_S), RestoredFiles)
+
+    async def restore_directory(
+        self, repository: RepositoryAccess, point: BackupPoint, path: str, transfer_id: str
+    ) -> None:
+        request = pb.RestoreFilesRequest(directory=path, transfer_id=transfer_id)
+        fill(request.repository, repository)
+        fill(request.point, point)
+        await self._call(self._stub.RestoreFiles, request, _WORK_TIMEOUT_S)
 
     async def load_dump(
         self, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]

@@ -67,4 +67,10 @@ class VolumeData:
 
 
 def _volumes(transfer: VolumeTransfer) -> pb.TransferVolumes:
-    return pb.TransferVolumes(transfer_id=transfer.id, names=transfer.volumes)
+    directories = {
+        backup.directory: transfer.staging_name(volume) if backup.point.is_stream else ""
+        for volume, backup in zip(transfer.volumes, transfer.backups, strict=False)
+        if backup.directory
+    }
+    names = (volume for volume in transfer.volumes if volume not in transfer.directories)
+    return pb.TransferVolumes(transfer_id=transfer.id, names=names, directories=directories)

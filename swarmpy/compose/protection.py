@@ -13,7 +13,8 @@ from swarmpy.compose.service.container import child_mapping
 from swarmpy.errors import precondition
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.mounts import backed_up_mounts, local_mounts
+from swarmpy.model.storage.backup_scope import has_data_to_save
+from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.workload.service import Service
 
@@ -45,7 +46,7 @@ def keep_protection(stack: ConvertedStack, existing: Iterable[Service]) -> tuple
 def _keeps_backups(service: StackService, before: ServiceSpec) -> bool:
     task = service.spec.task
     is_mentioned = service.node is not None and "backup" in child_mapping(service.node.mapping, "x-swarmpy")
-    has_data = bool(backed_up_mounts(task)) and task.placement.volume_affinity is not VolumeAffinity.NONE
+    has_data = has_data_to_save(service.spec) and task.placement.volume_affinity is not VolumeAffinity.NONE
     return before.backup is not None and has_data and not is_mentioned
 
 

@@ -177,7 +177,6 @@ async def test_the_paused_pass_lists_no_snapshots_and_downloads_no_index(tmp_pat
             saved = await repository.save_directory("_data", within(volume), parent_id=warm_up)
             assert "GET snapshots" not in proxy.requests
             assert proxy.requests.count("GET index") == 1  # the listing
-            assert await repository.count_index_files() == 2
             await repository.restore_directory(BackupPoint(id=saved), within(tmp_path))
     assert (tmp_path / "_data/late").exists()
 

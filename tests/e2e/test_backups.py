@@ -15,13 +15,11 @@ import pytest
 from scripts.cluster import processes
 from swarmpy.backup.restic.snapshots import MIN_KEPT
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.storage.backup_target import TargetAccess
-from swarmpy.security.recovery_key import new_recovery_key, repository_access
-from swarmpy.worker.backup.save import MANY_INDEX_FILES
+from swarmpy.security.recovery_key import new_recovery_key
 from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm, load_images
 from tests.support.pages import ROOT
-from tests.support.restic_repositories import add_history, create_repositories
+from tests.support.restic_repositories import create_repositories
 from tests.support.sshd import write_script
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "restic")]
@@ -87,23 +85,15 @@ def restore_with_restic_alone(directory: Path, target: Path, volume: str, key: s
     return directory / "restored/_data"
 
 
-def add_index_files(target: Path, key: str, volume: str) -> None:
-    """Give a repository, which must have a snapshot, more index files than maintenance would leave."""
-    access = repository_access(TargetAccess(url=str(target), recovery_key=key), volume)
-    directory, variables = target / f"volume-{volume}", {"PATH": os.environ["PATH"], "RESTIC_PASSWORD": access.password}
-
-    def cat(*what: str) -> str:
-        command = ("restic", "--no-cache", "--no-lock", "--quiet", f"--repo={directory}", "cat", *what)
-        return subprocess.check_output(command, env=variables, text=True)
-
-    snapshot = cat("snapshot", next((directory / "snapshots").iterdir()).name)
-    add_history(directory, cat("masterkey"), snapshot, range(MANY_INDEX_FILES // 3 + 1))
-
-
 def with_hanging_restic(directory: Path) -> str:
-    """Return a PATH whose restic never ends the last pass of a backup, and then has its pid in `directory/pid`."""
+    """Return a PATH whose restic never ends the last pass of a backup, and then has its pid in `directory/pid`.
+
+    It also matches none of a mirror's stubs, so that the last pass runs during the pause.
+    """
+    mismatch = """echo '{"files_unmodified": -1}'; exit"""
     hang = f"echo $$ > {directory}/pid.new; mv {directory}/pid.new {directory}/pid; exec sleep 3600"
-    script = f'case "$*" in *--tag=backup,provisional*) {hang};; esac\nexec {shutil.which("restic")} "$@"'
+    script = f'case "$*" in *--ignore-inode*) {mismatch};; *--tag=backup,provisional*) {hang};; esac'
+    script += f'\nexec {shutil.which("restic")} "$@"'
     write_script(directory / "restic", script)
     return f"{directory}:{os.environ['PATH']}"
 
@@ -184,7 +174,7 @@ async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(t
     async with OverlaySwarm(1) as swarm:
         node, pid_file = swarm.manager, tmp_path / "bin/pid"
         stack = STACK.replace('"b:/b"', '"/tmp/b"').replace("/b/rows", "/tmp/b/rows")  # which stays an anonymous volume
-        key = await deploy(swarm, tmp_path, stack, volumes=2)
+        await deploy(swarm, tmp_path, stack, volumes=2)
         (task,) = await swarm.running("shop_files", 1)
         rows = data_dir(node, "shop_a") / "rows"
 
@@ -210,14 +200,10 @@ async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(t
         assert not processes.is_running(int(pid_file.read_text()))
 
         await run(node, "service", "update", "-d", "--backup-max-pause", "500ms", "shop_files")
-        assert "pause of 500ms: use --backup-dump" in (await run(node, "backup", "run", "shop_files", check=False)).err
+        error = (await run(node, "backup", "run", "shop_files", check=False)).err
+        assert re.search("pause of 500ms: .*use --backup-dump", error)
         await assert_resumed()
         assert not await swarm.client.backups.points("shop_a")
-
-        await asyncio.to_thread(add_index_files, tmp_path / "nfs", key, "shop_a")
-        error = (await run(node, "backup", "run", "shop_files", check=False)).err
-        assert re.search(r"10\d\d index files of volume shop_a.*swarmpy backup verify.*restic prune.*max-pause", error)
-        await assert_resumed()
 
 
 async def test_a_lost_swarm_is_rebuilt_from_its_target_and_key(tmp_path):

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.manager.backups.coverage import data_in_use
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.manager.volumes.users import data_nodes
+from swarmpy.manager.volumes.written_data import data_in_use
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import Placement

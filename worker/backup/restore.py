@@ -1,4 +1,4 @@
-"""Restores of a backup's files into a volume that nothing uses yet."""
+"""Restores of a backup's files into a volume that nothing uses yet, or beside the directory that they replace."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
 from swarmpy.util.units import human_bytes
 from swarmpy.worker.backup.confine import confined_to
-from swarmpy.worker.concurrency.fairness import run_disk_write
+from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
+from swarmpy.worker.volume.directory_swap import DirectorySwap
 
 MIN_FREE_BYTES: Final = 256 * 1024 * 1024
 """A restore fails before it fills the disk, which the node shares with its tasks and the Raft log."""
@@ -35,6 +36,22 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
         await run_disk_write(scratch.rmdir)
     except OSError as error:
         raise precondition(f"cannot restore into {data}: {error.strerror}") from error
+
+
+async def restore_directory(
+    repository: Repository, point: BackupPoint, path: str, transfer_id: str, clock: Clock
+) -> None:
+    """Restore a backup beside a directory of the node, for a transfer's swap. An empty `point` only cleans up."""
+    swap = await run_tree_operation(DirectorySwap, path, transfer_id)
+    if not point.id:
+        await run_tree_operation(swap.discard)
+        return
+    await repository.points()  # fails soon if this node cannot reach the target
+    await run_tree_operation(swap.prepare)
+    await race(
+        raise_when_full(swap.incoming, point, clock),
+        repository.restore_directory(point, confined_to(swap.incoming, writable=True)),
+    )
 
 
 async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:

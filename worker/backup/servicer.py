@@ -19,7 +19,7 @@ from swarmpy.api.v1 import backups_pb2_grpc
 from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.errors import precondition
 from swarmpy.model.spec.backup_policy import BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup import BackupPoint, BackupSource
 from swarmpy.model.storage.backup_files import PathRestore
 from swarmpy.model.storage.backup_history import without_other_swarms
 from swarmpy.model.storage.backup_order import divergence_error, rival_backups, select_point
@@ -54,13 +54,16 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         from swarmpy.worker.backup.save import VolumeSaver
 
         run_id, clock_error_s = new_id(os.urandom), self._clock.now() - request.now
-        api, volumes = await self._apis()
+        (api, volumes), policy = await self._apis(), from_proto(request.policy, BackupPolicy)
+        # COMPAT(0.10.0): a leader of 0.8.0 sends no sources.
+        sources = [from_proto(source, BackupSource) for source in request.sources] or [
+            BackupSource(path=access.volume, is_dumped=bool(policy.dump_command)) for access in request.repositories
+        ]
         async with AsyncExitStack() as stack:
             repositories = {
-                repository.volume: await stack.enter_async_context(self._open(repository, run_id, clock_error_s))
-                for repository in request.repositories
+                source: await stack.enter_async_context(self._open(repository, run_id, clock_error_s))
+                for source, repository in zip(sources, request.repositories, strict=True)
             }
-            policy = from_proto(request.policy, BackupPolicy)
             saver = VolumeSaver(api, volumes, repositories, policy, self._pause_lock, request.hostname)
             response = pb.SaveVolumesResponse()
             for saved in await saver.save(request.task_id, request.pinned):
@@ -77,11 +80,16 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
         return pb.NodeBackupsResponse()
 
     async def RestoreFiles(self, request: pb.RestoreFilesRequest, context: Any) -> pb.RestoredFiles:
-        from swarmpy.worker.backup.restore import restore_files
-        from swarmpy.worker.backup.save import data_directory
+        from swarmpy.worker.backup.restore import restore_directory, restore_files
+        from swarmpy.worker.backup.sources import data_directory
 
         if request.HasField("path_restore"):
             return await self._restore_path(request)
+        if request.directory:
+            point = from_proto(request.point, BackupPoint)
+            async with self._open(request.repository) as repository:
+                await restore_directory(repository, point, request.directory, request.transfer_id, self._clock)
+            return pb.RestoredFiles()
         _, volumes = await self._apis()
         async with self._open(request.repository) as repository:
             await repository.points()  # fails soon if this node cannot reach the target
@@ -92,7 +100,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
     async def _restore_path(self, request: pb.RestoreFilesRequest) -> pb.RestoredFiles:
         from swarmpy.worker.backup.restore_path import restore_path
-        from swarmpy.worker.backup.save import data_directory
+        from swarmpy.worker.backup.sources import data_directory
 
         (api, volumes), response = await self._apis(), pb.RestoredFiles()
         point, wanted = from_proto(request.point, BackupPoint), from_proto(request.path_restore, PathRestore)

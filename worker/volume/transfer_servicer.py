@@ -40,6 +40,8 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
     async def Prepare(self, request: pb.PrepareTransferRequest, context: Any) -> pb.VolumeDataResponse:
         for name in request.volumes.names:
             await self._transfers.check_replaceable(_checked_id(request.volumes.transfer_id), name)
+        for path in request.volumes.directories:
+            await self._transfers.check_directory(_checked_id(request.volumes.transfer_id), path)
         for image in request.images:
             given = image.auth
             auth = Credentials(given.username, given.password, given.identity_token, given.registry_token)
@@ -115,7 +117,11 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
                 yield direct.chunks(), direct.write
 
     async def Swap(self, request: pb.TransferVolumes, context: Any) -> pb.SwapVolumesResponse:
-        return pb.SwapVolumesResponse(kept=await self._transfers.swap(_checked_id(request.transfer_id), request.names))
+        transfer_id = _checked_id(request.transfer_id)
+        kept = await self._transfers.swap(transfer_id, request.names)
+        for path, staged in sorted(request.directories.items()):
+            kept.append(await self._transfers.swap_directory(transfer_id, path, staged))
+        return pb.SwapVolumesResponse(kept=filter(None, kept))
 
     async def SetAside(self, request: pb.TransferVolumes, context: Any) -> pb.VolumeDataResponse:
         for name in request.names:

@@ -26,11 +26,12 @@ from swarmpy.util.files import sync_file_system
 from swarmpy.util.units import human_bytes
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.concurrency.flushing import flushing
-from swarmpy.worker.containerd.types import Process
+from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.volume import programs
 from swarmpy.worker.volume.catalog import VolumeCatalog, format_containers
 from swarmpy.worker.volume.changes import ChangeTracker, checkpoint, has_reliable_times
 from swarmpy.worker.volume.directory_lock import exclusive_directory
+from swarmpy.worker.volume.directory_swap import DirectorySwap
 from swarmpy.worker.volume.inventory import is_plain_directory
 from swarmpy.worker.volume.programs import Sink, read_program, run_program
 from swarmpy.worker.volume.staging import StagingVolume
@@ -206,6 +207,30 @@ class VolumeTransfers:
                 await run_to_completion(asyncio.to_thread(self._swap, transfer_id, name))
         kept = [replaced_name(name, transfer_id) for name in names]
         return await asyncio.to_thread(lambda: [name for name in kept if self._store.find(name) is not None])
+
+    async def check_directory(self, transfer_id: str, path: str) -> None:
+        """Raise if a restore could not replace a directory of the node."""
+        if point := await run_tree_operation(self._store.directory_mounts.absent_mount, path):
+            raise precondition(f"{path} was on the file system at {point}, which is not mounted: mount it first")
+        swap = await run_tree_operation(DirectorySwap, path, transfer_id)
+        swap.check(self._store.state_dir)
+        usage = await self._catalog.users.usage()
+        users = {user for source, ids in usage.by_path.items() if Path(source).is_relative_to(path) for user in ids}
+        running = {p.container_id for p in await self._processes() if p.status is not ProcessStatus.STOPPED}
+        if users := users & running & set(usage.standalone_ids):
+            raise precondition(f"{path} is in use by {format_containers(users)}: stop what uses it first")
+
+    async def swap_directory(self, transfer_id: str, path: str, staged: str) -> str:
+        """Replace a directory's files, and return where the old ones are kept. `staged` is the volume with a dump."""
+        swap = await run_tree_operation(DirectorySwap, path, transfer_id)
+        async with self._catalog.lock(staged or staging_name(path, transfer_id)):
+            has_dump = bool(staged) and await asyncio.to_thread(self._store.find, staged) is not None
+            dumped = self._store.data_dir(staged) if has_dump else None
+            kept = await run_to_completion(run_tree_operation(swap.swap, dumped))
+        if has_dump:
+            with contextlib.suppress(SwarmError):  # the swap has succeeded, and `volume ls` shows what is left
+                await self._catalog.remove(staged)
+        return kept
 
     def _swap(self, transfer_id: str, name: str) -> None:
         staged = self._store.get(staging_name(name, transfer_id))

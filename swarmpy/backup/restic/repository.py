@@ -40,6 +40,7 @@ from swarmpy.backup.restic.snapshots import (
     hostname_tags,
     owner_records,
     record_tags,
+    spent_warm_ups,
     stamp_tags,
     tagged,
 )
@@ -115,6 +116,10 @@ class Repository:
         self._run_tag, self._clock_error_s = RUN_TAG_PREFIX + run_id, clock_error_s
         self._lock_error = ""
 
+    @property
+    def access(self) -> RepositoryAccess:
+        return self._access
+
     async def prepare(self, *, may_create: bool) -> None:
         """Check that the repository can be opened, and remove the locks of processes that have died."""
         try:
@@ -168,7 +173,14 @@ class Repository:
         ]
 
     async def save_directory(
-        self, name: str, wrapper: Sequence[str], *, is_warm_up: bool = False, parent_id: str = "", hostname: str = ""
+        self,
+        name: str,
+        wrapper: Sequence[str],
+        *,
+        is_warm_up: bool = False,
+        parent_id: str = "",
+        hostname: str = "",
+        options: Sequence[str] = (),
     ) -> str:
         """Save the directory `name` as a snapshot, and return the snapshot's id.
 
@@ -181,9 +193,15 @@ class Repository:
                 id, restic does not list the snapshots.
         """
         tags = (Tag.WARM_UP,) if is_warm_up else (Tag.BACKUP, Tag.PROVISIONAL, *hostname_tags(hostname))
-        options = self._backup_options(*tags)
-        summary = await self._run(*options, f"--parent={parent_id}", name, wrapper=wrapper)
+        summary = await self._run(
+            *self._backup_options(*tags), *options, f"--parent={parent_id}", name, wrapper=wrapper
+        )
         return self._decode(summary, Summary).snapshot_id
+
+    async def save_mirror(self, name: str, wrapper: Sequence[str], parent_id: str) -> Summary:
+        """Save a warm-up in which each file that has the same size and mtime as in the parent has its content."""
+        options = (*self._backup_options(Tag.WARM_UP), "--ignore-inode", f"--parent={parent_id}")
+        return self._decode(await self._run(*options, name, wrapper=wrapper), Summary)
 
     async def confirm_backup(self, snapshot_id: str) -> None:
         """Mark the snapshot from `save_directory` as a complete backup, by saving a confirmation snapshot.
@@ -310,21 +328,13 @@ class Repository:
             message = f"no damage was found, but unused space could not be freed: {error.message}"
             raise precondition(message, error.reason) from error
 
-    async def count_index_files(self) -> int:
-        """Return the number of index files, which every backup must load.
-
-        Each snapshot adds one; a prune merges them.
-        """
-        arguments = ("list", "index", "--no-lock")
-        async with self._query_timeout(), self._command.start(*arguments, max_retries=_QUERY_RETRIES) as output:
-            return len((await output.read()).split())
-
     async def _delete_warm_ups(self) -> bool:
-        """Delete the warm-up snapshots, which a backup takes before it pauses tasks, to keep the pause short.
+        """Delete the warm-up snapshots of all backups but the last.
 
         Return True if there were any and the backup target allowed deleting them.
         """
-        ids = [snapshot.id for snapshot in tagged(await self._snapshots(), Tag.WARM_UP)]
+        snapshots = await self._snapshots()
+        ids = spent_warm_ups(snapshots, "".join(point.run for point in self._points(snapshots)[-1:]))
         try:
             await self._forget(ids, max_retries=_QUERY_RETRIES)
         except SwarmError as error:

@@ -3,8 +3,8 @@
 A backup has the tag `backup`. But restic also saves a snapshot from which files are missing, and an append-only target
 does not let us delete it. A snapshot of files is therefore `provisional`, and counts only if a `confirmation` with the
 same run tag exists. Streams need no confirmation, since restic saves no snapshot of an incomplete stream. Neither do
-the backups of releases up to 0.4.0, which are never provisional. Pause mode first saves a `warm-up`, so that little is
-left to save during the pause:
+the backups of releases up to 0.4.0, which are never provisional. Pause mode first saves `warm-up` snapshots, from
+which the backup takes the unchanged files:
 
     tags                          is a backup
     warm-up, run-1
@@ -63,6 +63,7 @@ class Tag(enum.StrEnum):
 class Summary(Model, frozen=True):
     total_bytes_processed: int = 0
     snapshot_id: str = ""
+    files_unmodified: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,16 +209,22 @@ def expired(
     needed = {tag for backup in backups if backup.id not in deleted for tag in (backup.run, *backup.bundle_names)}
     return [
         *old,
-        *(snapshot.id for snapshot in tagged(snapshots, Tag.WARM_UP)),
+        *spent_warm_ups(snapshots, latest.run),
         *(snapshot.id for snapshot in tagged(snapshots, Tag.CONFIRMATION) if snapshot.run not in needed),
         *(snapshot.id for snapshot in tagged(snapshots, Tag.BUNDLE) if needed.isdisjoint(snapshot.bundle_names)),
     ]
 
 
+def spent_warm_ups(snapshots: Sequence[Snapshot], last_run: str) -> list[str]:
+    """Return the ids of the warm-ups of earlier runs. Without those of the last, the next run would read every file."""
+    return [snapshot.id for snapshot in tagged(snapshots, Tag.WARM_UP) if snapshot.run != last_run]
+
+
 def abandoned(snapshots: Sequence[Snapshot], run: str) -> list[str]:
     """Return the ids of the snapshots to delete after a backup run has failed.
 
-    The newest warm-up snapshot, which is taken before tasks are paused, is kept because it speeds up the next run.
+    The newest warm-ups are kept, because they speed up the next run.
     """
     unfinished = (snapshot for snapshot in snapshots if snapshot.run == run and Tag.WARM_UP not in snapshot.tags)
-    return [snapshot.id for snapshot in (*unfinished, *tagged(snapshots, Tag.WARM_UP)[:-1])]
+    last_run = "".join(snapshot.run for snapshot in tagged(snapshots, Tag.WARM_UP)[-1:])
+    return [*(snapshot.id for snapshot in unfinished), *spent_warm_ups(snapshots, last_run)]

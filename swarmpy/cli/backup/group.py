@@ -22,7 +22,7 @@ from swarmpy.cli.volume.transfers import format_age
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.reports.operation import Operation
-from swarmpy.model.storage.backup import DIRECTORY_ADVICE, BackupPoint, BackupStatus, BackupWork
+from swarmpy.model.storage.backup import BackupPoint, BackupState, BackupStatus, BackupWork
 from swarmpy.util import units
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ STATUS_COLUMNS: Final = {
     "SCHEDULE": "Schedule",
     "LAST BACKUP": "LastBackup",
     "SIZE": "Size",
+    "PAUSE": "Pause",
     "READ BACK": "Verified",
     "STATUS": "Status",
 }
@@ -90,8 +91,6 @@ def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name:
     for status in statuses:
         if status.error:
             session.warn(f"{status.label}: {status.error}")
-    if not quiet and any(status.volume.startswith("/") for status in statuses):
-        session.warn(f"Note: a directory has no backup. For a database, {DIRECTORY_ADVICE}.")
 
 
 @backup.command()
@@ -169,17 +168,19 @@ async def _find_points(client: Client, name: str, target_name: str) -> dict[str,
     `name` is tried as a volume first. If no such volume has backups, `name` is tried as a service.
     """
     statuses = await client.backups.list() if name else ()
-    volumes = [status.volume for status in statuses if status.service == name and status.schedule]
+    volumes = {
+        status.name: status.volume for status in statuses if name in (status.service, status.source) and status.schedule
+    }
     try:
         points = await client.backups.points(name, target=target_name)
     except SwarmError as error:
         # For a non-admin, NOT_FOUND only means that `name` is no known volume. It may still be a service.
-        if error.code is not Code.NOT_FOUND or not volumes:
+        if error.code not in (Code.NOT_FOUND, Code.INVALID_ARGUMENT) or not volumes:
             raise
         points = ()
     if points or not volumes:
         return {name: points}
-    return {volume: await client.backups.points(volume, target=target_name) for volume in volumes}
+    return {shown: await client.backups.points(volume, target=target_name) for shown, volume in volumes.items()}
 
 
 def _check_selection(services: Sequence[str], *, everything: bool) -> None:
@@ -216,7 +217,7 @@ async def _start(work: BackupWork, client: Client, ref: str) -> Sequence[BackupS
     except SwarmError as error:
         if error.code is Code.NOT_FOUND:
             for status in await client.backups.list():
-                if status.volume == ref and status.schedule:
+                if ref in (status.volume, status.name, status.source) and status.schedule:
                     return await client.backups.start(status.service, work)
         raise
 
@@ -226,6 +227,10 @@ def _is_run_of(status_ids: Collection[str], work: BackupWork, operation: Operati
 
 
 def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
+    if status.left_out and not status.work(work).error and work is BackupWork.BACKUP:
+        kind, cause = "Error" if status.omission_error else "Note", status.omission_error or status.left_out
+        session.warn(f"{kind}: {status.label} is left out: {cause}")
+        return int(bool(status.omission_error))
     if (error := status.work(work).error) or status.latest is None:
         session.warn(f"Error: the {work.label} of {status.label} failed: {error}")
         return 1
@@ -261,7 +266,10 @@ def _status_row(status: BackupStatus, now: float) -> dict[str, Any]:
         "LastBackup": format_age(latest, now) if latest else "",
         "Size": units.human_bytes(latest.size_bytes) if latest else "",
         "Verified": format_ago(trial.ended_at, now) + extent if trial.ended_at and not trial.error else "",
-        "Status": status.state(now).value,
+        "Pause": f"{max(status.pause_s, 0.01):.2f}s" if status.pause_s else "",
+        "Status": f"{state}: {status.left_out}"
+        if (state := status.state(now)) is BackupState.LEFT_OUT
+        else state.value,
         "Error": status.error,
     }
 

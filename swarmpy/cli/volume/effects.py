@@ -13,8 +13,12 @@ if TYPE_CHECKING:
 
 async def data_at_stake(client: Client, plan: TransferPlan) -> list[str]:
     """Describe what happens to each existing copy of a transfer's volumes. The list is empty if no copy exists."""
-    transfer, node_ids, effects = plan.transfer, {node.id for node in await client.nodes.list()}, []
-    for volume in (volume for volume in transfer.volumes if volume not in plan.missing):
+    transfer, node_ids = plan.transfer, {node.id for node in await client.nodes.list()}
+    effects = [
+        f"any files in {path} on node {transfer.node_name} are replaced, and kept there until you remove them"
+        for path in transfer.directories.values()
+    ]
+    for volume in (name for name in transfer.volumes if name not in (*plan.missing, *transfer.directories)):
         if await may_have(client, transfer.node_id, volume):
             effects.append(
                 f"the present data of {volume} on node {transfer.node_name} is replaced, and kept there under another "

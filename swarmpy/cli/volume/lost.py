@@ -63,6 +63,8 @@ async def _replaces_data(client: Client, lost: Sequence[LostData]) -> bool:
 def _describe(lost: LostData) -> str:
     if lost.node_id:
         action = f"use the data on node {lost.node_name}, which has rejoined"
+    elif lost.backup and not lost.has_backups:
+        action = "not restored, since a directory is restored only by name"
     else:
         action = "restore from its backup" if lost.has_backups else "no backup"
     return f"{lost.source} ({lost.replica}, was on node {lost.old_node_name}): {action}"
@@ -87,7 +89,10 @@ class VolumeRecovery:
         self._started: set[str] = set()
         for loss in lost:
             if loss.has_backups and not loss.node_id:
-                self._volumes.setdefault(loss.replica, []).append(loss.source)
+                self._volumes.setdefault(loss.replica, []).append(loss.backup or loss.source)
+            elif loss.backup and not loss.node_id:
+                restore = f"`{session.command_prefix} volume restore {loss.backup}`"
+                self._errors.append(f"{loss.replica} waits for directory {loss.source}: {restore} restores it")
             elif not loss.node_id:
                 abandon = f"`{session.command_prefix} service abandon-data {loss.replica}`"
                 self._errors.append(f"{loss.source} has no backup: {abandon} starts without it")

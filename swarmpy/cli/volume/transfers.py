@@ -210,6 +210,9 @@ def _data_location(transfer: VolumeTransfer) -> str:
 
 def print_leftovers(session: Session, transfer: VolumeTransfer) -> None:
     for name in transfer.kept:
+        if name.startswith("/"):
+            session.echo(f"The previous files are kept in {name} on node {transfer.node_name}, until you delete it.")
+            continue
         where = f"--node {transfer.node_name} {name}"
         if original_name(name):
             session.echo(f"To get the previous data back: swarmpy volume recover {where}")

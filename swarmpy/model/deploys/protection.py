@@ -15,7 +15,9 @@ from swarmpy.model.spec.backup_policy import BackupPolicy, format_keep
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 from swarmpy.model.states import UpdateOrder, VolumeAffinity
-from swarmpy.model.storage.mounts import backed_up_mounts, local_mounts
+from swarmpy.model.storage.backup_scope import has_data_to_save, is_excluded, saved_mounts
+from swarmpy.model.storage.mounts import local_mounts, node_directory
+from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.validate.at_most_one import check_at_most_one
 from swarmpy.model.validate.backup import check_backup
 
@@ -72,7 +74,7 @@ def _losses(before: ServiceSpec, spec: ServiceSpec, by_admin: bool) -> Iterator[
 
 
 def _hazards(spec: ServiceSpec) -> Iterator[str]:
-    if (policy := spec.backup) is None or not (covered := backed_up_mounts(spec.task)):
+    if (policy := spec.backup) is None or not has_data_to_save(spec):
         return
     if 0 < policy.keep_s < backup_interval_s(policy):
         yield (
@@ -80,13 +82,14 @@ def _hazards(spec: ServiceSpec) -> Iterator[str]:
             "newest three remain: keep them longer, such as 180d for six months"
         )
     for mount in local_mounts(spec.task):
-        if mount not in covered:
+        if mount.driver_options and not node_directory(mount) and not is_excluded(policy.exclude, spec, mount):
             yield (
-                f"{mount.source} is not backed up, because it is a bind mount or a volume with options: use a plain "
-                "named volume for data, or mount it read-only"
+                f"{mount.source} is not backed up, because it mounts a device: mount that on the node and use its "
+                "directory, or exclude the volume"
             )
-    if UpdateOrder.START_FIRST in (spec.update.order, spec.rollback.order):
+    covered = saved_mounts(spec)
+    if covered and UpdateOrder.START_FIRST in (spec.update.order, spec.rollback.order):
         yield (
-            f"with the order start-first, two tasks write to volume {covered[0].source} during an update, which "
+            f"with the order start-first, two tasks write to {source_label(covered[0].source)} during an update, which "
             "corrupts a database: use stop-first, unless the application allows several writers"
         )

@@ -12,7 +12,6 @@ from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.util.units import human_bytes
 
-DIRECTORY_ADVICE: Final = 'follow "Move a directory into a volume" in docs/guide/backups.md'
 TRIAL_PARTS: Final = 13
 """The number of parts into which a repository is divided for trial restores.
 
@@ -158,8 +157,8 @@ class RestoredBackup(Model, frozen=True):
 class LostData(Model, frozen=True):
     """A volume or directory that a replica has on a node that is down or removed.
 
-    `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data. `directory_backup`
-    names the backups of a directory. It does not count for `has_backups`, since it is restored only on request.
+    `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data. `backup` names
+    the backups of a directory or of a node's copy. A directory lacks `has_backups`, since only a user restores it.
     """
 
     source: str
@@ -169,7 +168,7 @@ class LostData(Model, frozen=True):
     node_id: str = ""
     node_name: str = ""
     has_backups: bool = False
-    directory_backup: str = ""
+    backup: str = ""
 
 
 class BackupWork(enum.StrEnum):
@@ -220,6 +219,7 @@ class BackupState(enum.StrEnum):
 
     NONE = "no backups"
     NOT_SCHEDULED = "not scheduled"
+    LEFT_OUT = "left out"
     SCHEDULED = "scheduled"
     RUNNING = "running"
     OK = "ok"
@@ -299,7 +299,15 @@ class BackupStatus(Model, frozen=True):
     @property
     def error(self) -> str:
         """The most serious error that this status records; empty if there is none."""
-        errors = (self.divergence, self.problem, self.backup.error, self.shrinkage, self.image_error, self.trial.error)
+        errors = (
+            self.divergence,
+            self.problem,
+            self.backup.error,
+            self.omission_error,
+            self.shrinkage,
+            self.image_error,
+            self.trial.error,
+        )
         return next(filter(None, errors), self.retention_error)
 
     @property
@@ -314,6 +322,18 @@ class BackupStatus(Model, frozen=True):
     def without_history(self) -> "BackupStatus":
         """Return a status for which the repository must be read again. All backups found there count as its own."""
         return self if self.stamp is None else replace(self, stamp=replace(self.stamp, history=""))
+
+    @property
+    def omission_error(self) -> str:
+        """Why data that the policy covers is not saved, with the fix; empty unless a user has to act."""
+        if self.left_out == Omission.TOO_LARGE:
+            return (
+                f"it has more than {human_bytes(MAX_UNNAMED_BYTES)}, so it is saved only if you name it: add "
+                f"`include: [{self.source}]` to `x-swarmpy.backup`, or `exclude` to leave it out"
+            )
+        if self.left_out == Omission.MISSING:
+            return f"node {self.node} does not have it, or its disk does not respond: mount that, or restore it"
+        return ""
 
     @property
     def shrinkage(self) -> str:
@@ -337,6 +357,8 @@ class BackupStatus(Model, frozen=True):
 
     def state(self, now: float) -> BackupState:
         """Return the state, which is the most serious problem if there are several."""
+        if self.left_out and not self.problem:
+            return BackupState.LEFT_OUT
         if not self.schedule:
             return BackupState.NOT_SCHEDULED if self.latest else BackupState.NONE
         conditions = {

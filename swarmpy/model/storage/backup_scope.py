@@ -23,8 +23,10 @@ from collections.abc import Collection, Iterator, Sequence
 from fnmatch import fnmatchcase
 from typing import Final
 
+from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
 from swarmpy.model.storage.mounts import is_system_path, local_mounts, node_directory, normalize_path, normalize_source
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
@@ -43,6 +45,17 @@ def copy_backup_name(name: str, node: str) -> str:
     return f"{name[:_MAX_NAME_LENGTH]}.at-{re.sub(r'[^A-Za-z0-9_.-]', '-', node)[:_MAX_NODE_NAME_LENGTH]}"
 
 
+def is_copy_of(name: str, volume: str) -> bool:
+    """Return whether a backup's name is that of one node's copy of a volume."""
+    return name.startswith(copy_backup_name(volume, ""))
+
+
+def overlaps(mounted: str, directory: str) -> bool:
+    """Return whether a mounted path of the node has some of a directory's files. A system path such as `/` has none."""
+    is_above = f"{directory}/".startswith(f"{mounted}/") and not is_system_path(mounted)
+    return is_above or mounted.startswith(f"{directory}/")
+
+
 def data_mounts(spec: ServiceSpec) -> list[Mount]:
     """Return the mounts that backups can cover, judging by the spec alone: local volumes, and directories with data."""
     return [
@@ -52,10 +65,22 @@ def data_mounts(spec: ServiceSpec) -> list[Mount]:
     ]
 
 
+def has_data_to_save(spec: ServiceSpec) -> bool:
+    """Return whether a backup policy could cover anything. A sent directory gets its volume only once it has data."""
+    return bool(data_mounts(spec) or writable_archives(spec.task.container))
+
+
 def saved_mounts(spec: ServiceSpec) -> list[Mount]:
     """Return the `data_mounts` that the service's backup policy does not exclude."""
     entries = spec.backup.exclude if spec.backup else ()
     return [mount for mount in data_mounts(spec) if not is_excluded(entries, spec, mount)]
+
+
+def dumped_mounts(spec: ServiceSpec) -> list[Mount]:
+    """Return the mounts that a dump would stand for: the named volume or, without one, the database's directory."""
+    mounts = [mount for mount in saved_mounts(spec) if not is_image_volume(mount)]
+    volumes = [mount for mount in mounts if not node_directory(mount)]
+    return volumes or [mount for mount in mounts if mount in database_mounts(spec)] or mounts
 
 
 def names_mount(entry: str, spec: ServiceSpec, mount: Mount) -> bool:
@@ -76,13 +101,9 @@ def is_excluded(entries: Collection[str], spec: ServiceSpec, mount: Mount) -> bo
     )
 
 
-def excluded_patterns(entries: Collection[str], spec: ServiceSpec, mount: Mount, prefix: str = "") -> tuple[str, ...]:
-    """Return the patterns of the files to leave out of a mount, relative to the root of its volume or directory.
-
-    Args:
-        prefix: the path in the volume that the mount shows, if that is not its subpath.
-    """
-    below, patterns = _parts(prefix or mount.options.get("subpath", "")), set[tuple[str, ...]]()
+def excluded_patterns(entries: Collection[str], spec: ServiceSpec, mount: Mount) -> tuple[str, ...]:
+    """Return the patterns of the files to leave out of a mount, relative to the root of its volume or directory."""
+    below, patterns = _parts(mount.options.get("subpath", "")), set[tuple[str, ...]]()
     for entry in entries:
         if any(names_mount(entry, spec, other) for other in spec.task.container.mounts):
             continue
@@ -106,7 +127,8 @@ def _remainders(pattern: tuple[str, ...], path: Sequence[str]) -> set[tuple[str,
     """Return what can be left of a pattern after it has matched a path. An empty rest stands for a complete match."""
     rests = {pattern}
     for name in path:
-        rests = {after for rest in rests for after in _advance(rest, name)}
+        if not (rests := {after for rest in rests for after in _advance(rest, name)}):
+            break
     return rests
 
 

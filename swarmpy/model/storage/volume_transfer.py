@@ -8,6 +8,7 @@ from typing import Final
 
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.backup_scope import directory_backup_name, is_copy_of
 from swarmpy.util.ids import short_id
 
 TRANSFER_LABEL: Final = "swarmpy.volume.transfer"
@@ -45,7 +46,8 @@ class VolumeTransfer(Model, frozen=True):
     The API creates the record and sets `is_canceled`. The leader's `transfers` loop writes the other fields.
 
     Attributes:
-        volumes: the names of the volumes. The replicas are stopped only once to replace all of them.
+        volumes: the names of the volumes, or in a restore also the paths of directories. The replicas are stopped only
+            once to replace all of them.
         node_id: the node that gets the data.
         old_node_id: the node on which the replicas have their data so far; empty if no replica has used the volumes.
         message: what the current step is waiting for or, once the transfer has ended, what it left on the nodes.
@@ -83,6 +85,18 @@ class VolumeTransfer(Model, frozen=True):
     @property
     def name(self) -> str:
         return ", ".join(self.volumes)
+
+    @property
+    def directories(self) -> dict[str, str]:
+        """The path on the node for each of `volumes` that is a directory, or a volume that mounts one."""
+        pairs = zip(self.volumes, self.backups, strict=False)
+        return {volume: backup.directory for volume, backup in pairs if backup.directory}
+
+    @property
+    def restores_node_data(self) -> bool:
+        """Whether it restores a directory or a node's copy of a volume, so other nodes may have data of that name."""
+        pairs = zip(self.volumes, self.backups, strict=False)
+        return any(backup.directory or is_copy_of(backup.volume, volume) for volume, backup in pairs)
 
     @property
     def has_ended(self) -> bool:
@@ -141,6 +155,8 @@ class TransferPlan(Model, frozen=True):
 
 def staging_name(volume: str, transfer_id: str) -> str:
     """Return the name of the volume in which a transfer collects the new data of `volume`."""
+    if volume.startswith("/"):  # a dump for a directory is first loaded into a volume
+        volume = directory_backup_name("", volume)
     return f"{volume[:_MAX_PREFIX_LENGTH]}.incoming-{short_id(transfer_id)}"
 
 

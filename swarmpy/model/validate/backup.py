@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
-from swarmpy.model.states import ModeKind, VolumeAffinity, enum_name
-from swarmpy.model.storage.mounts import backed_up_mounts, is_per_task
+from swarmpy.model.states import VolumeAffinity, enum_name
+from swarmpy.model.storage.backup_scope import dumped_mounts, has_data_to_save, names_mount, saved_mounts
+from swarmpy.model.storage.mounts import is_per_task, node_directory
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 from swarmpy.model.validate.names import check_config_or_secret_name
 
 MAX_PAUSE_S: Final = 600.0
+MAX_ENTRIES: Final = 100
+MAX_ENTRY_LENGTH: Final = 255
+_UNSUPPORTED_PATTERN: Final = re.compile(r"^!|[\[\\]|[^/]\*\*|\*\*[^/]")
 _SHELL_OPERATOR: Final = re.compile(r"\|\|?|&&|<|[12&]?>\S*")
 
 
@@ -23,16 +27,15 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
     policy = spec.backup
     if policy is None:
         return
-    if spec.mode.kind is not ModeKind.REPLICATED:
-        kind = enum_name(spec.mode.kind)
-        yield Problem("backup", f"applies only to replicated services, not to {kind} mode: remove it")
-    elif not backed_up_mounts(spec.task):
+    if spec.mode.kind.is_job:
+        yield Problem("backup", f"does not apply to {enum_name(spec.mode.kind)} mode: remove it")
+    elif not has_data_to_save(spec):
         yield Problem(
             "backup",
-            "the service writes to no named local volume, and bind mounts and volumes with a driver or options, such "
-            "as those on a file server, are not backed up: mount a volume, or remove the backup settings",
+            "the service writes to no local volume or directory, and system paths and volumes with a driver, a device "
+            "or a file server are not backed up: mount a volume, or remove the backup settings",
         )
-    elif any(map(is_per_task, backed_up_mounts(spec.task))):
+    elif any(is_per_task(mount) for mount in saved_mounts(spec) if not node_directory(mount)):
         yield Problem("backup", "a volume that is named after its task cannot be backed up: use {{.Task.Slot}}")
     elif spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         yield Problem("backup", "with the volume affinity none, a task may get an empty volume: remove one of them")
@@ -46,8 +49,24 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
     if policy.target:
         yield from check_config_or_secret_name("backup.target", policy.target, "backup target")
     yield from _check_commands(policy)
+    yield from _check_entries("backup.exclude", policy.exclude, spec)
+    yield from _check_entries("backup.include", policy.include, spec)
     if policy.mode is BackupMode.DUMP:
         yield from _check_dumped_service(spec)
+
+
+def _check_entries(path: str, entries: Sequence[str], spec: ServiceSpec) -> Iterator[Problem]:
+    if len(entries) > MAX_ENTRIES or any(len(entry) > MAX_ENTRY_LENGTH for entry in entries):
+        yield Problem(path, f"may have {MAX_ENTRIES} entries of up to {MAX_ENTRY_LENGTH} characters: use wildcards")
+        return
+    yield from check_no_nul(path, "".join(entries))
+    for entry in entries:
+        if any(names_mount(entry, spec, mount) for mount in spec.task.container.mounts):
+            continue
+        if not entry.strip("/.* "):
+            yield Problem(path, f"{entry!r} would match everything: name a mount, a path or a pattern such as *.log")
+        elif _UNSUPPORTED_PATTERN.search(entry):
+            yield Problem(path, f"{entry!r} is not supported: the wildcards are *, ? and a ** between slashes")
 
 
 def _check_commands(policy: BackupPolicy) -> Iterator[Problem]:
@@ -65,10 +84,11 @@ def _check_commands(policy: BackupPolicy) -> Iterator[Problem]:
 
 
 def _check_dumped_service(spec: ServiceSpec) -> Iterator[Problem]:
-    if len({mount.source for mount in backed_up_mounts(spec.task)}) > 1:
-        fix = "use the mode pause, or make those without data anonymous volumes"
+    volumes = [mount for mount in dumped_mounts(spec) if not node_directory(mount)]
+    if len({mount.source for mount in volumes}) > 1:
+        fix = "use the mode pause, or exclude those without data"
         yield Problem("backup.mode", f"a dump stands for one volume, but the service has several: {fix}")
-    if any("subpath" in mount.options for mount in backed_up_mounts(spec.task)):
+    if any("subpath" in mount.options for mount in volumes):
         fix = "give the service a volume of its own, or use the mode pause"
         yield Problem("backup.mode", f"a dump stands for a whole volume, but the service mounts a subpath: {fix}")
     if spec.autoscaling is not None and spec.autoscaling.idle_after_s:

@@ -11,11 +11,12 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.storage.backup import BackupPoint, SavedBackup
+from swarmpy.model.storage.backup import BackupPoint, BackupSource, Omission, SavedBackup
 from swarmpy.model.storage.backup_history import OwnerRecord, marked
 from swarmpy.model.storage.backup_order import saved_backup
 from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.backup_target import RepositoryAccess
+from swarmpy.model.storage.volume_transfer import staging_name
 from swarmpy.util.clock import Clock
 from tests.sim.production.disks import Disks
 from tests.sim.production.worker import Worker
@@ -35,6 +36,7 @@ class BackupStore:
         refusals: by call, the error that it raises instead of having an effect.
         keep_s: by volume name, the retention that its last backup was told to apply.
         pinned: by volume name, the backups that its last backup was told to keep.
+        sources: by the name of a backup, what the node was last told to save.
         duration_s: how long each call takes.
         hanging: the volumes whose backups hang.
     """
@@ -49,6 +51,7 @@ class BackupStore:
         self.refusals: dict[str, SwarmError] = {}
         self.keep_s: dict[str, float] = {}
         self.pinned: dict[str, list[str]] = {}
+        self.sources: dict[str, BackupSource] = {}
         self.duration_s = 1.0
         self.hanging: set[str] = set()
         self.running = self.max_running = 0
@@ -84,17 +87,19 @@ class BackupStore:
         task_id: str,
         hostname: str,
         pinned: Sequence[str],
+        sources: Sequence[BackupSource],
     ) -> list[SavedBackup]:
-        is_dump, run = policy.mode is BackupMode.DUMP, f"run-{next(self._numbers)}"
-        worker = self._workers[node_id]
+        run, worker = f"run-{next(self._numbers)}", self._workers[node_id]
+        volumes = [source.path for source in sources if not source.path.startswith("/")]
         worker.check_reachable()
-        if is_dump and task_id not in worker.processes:
+        if any(source.is_dumped for source in sources) and task_id not in worker.processes:
             raise not_found("the task has stopped")
-        for one in repositories if policy.mode is BackupMode.PAUSE else ():
-            worker.pause(one.volume)
+        for volume in volumes if policy.mode is BackupMode.PAUSE else ():
+            worker.pause(volume)
         self.keep_s |= {one.volume: policy.keep_s for one in repositories}
         self.pinned |= {one.volume: list(pinned) for one in repositories}
-        before = {one.volume: worker.volumes[one.volume] for one in repositories if one.volume in worker.volumes}
+        self.sources |= {one.volume: source for one, source in zip(repositories, sources, strict=True)}
+        before = {volume: worker.volumes[volume] for volume in volumes if volume in worker.volumes}
         self.running += 1
         self.max_running = max(self.max_running, self.running)
         try:
@@ -104,23 +109,21 @@ class BackupStore:
         finally:
             self.running -= 1
         worker.check_reachable()
-        if missing := [one.volume for one in repositories if one.volume not in worker.volumes]:
+        if missing := [volume for volume in volumes if volume not in worker.volumes]:
             raise not_found(f"there is no volume {missing[0]}")
         if any(worker.volumes[name].created_at != copy.created_at for name, copy in before.items()):
             raise precondition("the volume was replaced or removed during the backup: try again")
-        now, contents = self._clock.now(), self._disks.contents
-        return [
-            self._save(
-                one.volume,
-                contents[node_id, one.volume],
-                now + number,
-                is_stream=is_dump,
-                run=run,
-                hostname=hostname,
-                stamp=one.stamp,
+
+        def save(number: int, one: RepositoryAccess, source: BackupSource) -> SavedBackup:
+            if 0 < source.max_bytes < self.sizes.get(one.volume, 0):
+                return SavedBackup(point=BackupPoint(id=""), left_out=Omission.TOO_LARGE.value)
+            data, at = self._disks.contents[node_id, source.path], self._clock.now() + number
+            saved = self._save(
+                one.volume, data, at, is_stream=source.is_dumped, run=run, hostname=hostname, stamp=one.stamp
             )
-            for number, one in enumerate(repositories)
-        ]
+            return replace(saved, pause_s=0.1 if policy.mode is BackupMode.PAUSE else 0.0)
+
+        return list(map(save, itertools.count(), repositories, sources))
 
     async def verify(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, *, prune: bool, part: int
@@ -133,6 +136,12 @@ class BackupStore:
     async def restore_files(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str) -> None:
         await self._restore_call("restore", node_id, repository)
         self._disks.put(node_id, volume, self.contents[point.id])
+
+    async def restore_directory(
+        self, node_id: str, repository: RepositoryAccess, point: BackupPoint, path: str, transfer_id: str
+    ) -> None:
+        await self._restore_call("restore", node_id, repository)
+        self._disks.contents[node_id, staging_name(path, transfer_id)] = list(self.contents.get(point.id, ()))
 
     async def load_dump(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]

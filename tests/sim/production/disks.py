@@ -90,6 +90,9 @@ class Disks:
 
         def effect() -> None:
             for volume in transfer.volumes:
+                if volume in transfer.directories:
+                    self._swap_directory(transfer, volume)
+                    continue
                 if volume in present and present[volume].transfer_id == transfer.id:
                     continue
                 if transfer.staging_name(volume) not in present:
@@ -100,7 +103,16 @@ class Disks:
                 self._workers[node].ensure_volume(volume, transfer_id=transfer.id)
 
         await self._call("swap", effect, node)
-        return [name for name in map(transfer.replaced_name, transfer.volumes) if name in present]
+        kept = map(transfer.replaced_name, transfer.volumes)
+        return [name for name in kept if name in present or (name.startswith("/") and self.contents[node, name])]
+
+    def _swap_directory(self, transfer: VolumeTransfer, path: str) -> None:
+        node = transfer.node_id
+        running = (one for one in self._workers[node].processes.values() if one.status.state is TaskState.RUNNING)
+        assert all(mount.source != path for one in running for mount in one.version.task.container.mounts)
+        if (restored := self.contents.pop((node, transfer.staging_name(path)), None)) is not None:
+            self.contents[node, transfer.replaced_name(path)] = self.contents[node, path]
+            self.contents[node, path] = restored
 
     async def set_aside(self, transfer: VolumeTransfer) -> None:
         def effect() -> None:

@@ -1,0 +1,140 @@
+"""The volumes and directories that a service writes to, and which of them its backups leave out. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVICES, STACK_DEPLOYS, TASKS
+from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.volumes.location import claims_by, locate, mounts_by_source, newest_first
+from swarmpy.manager.volumes.users import claimed_mount
+from swarmpy.model import features
+from swarmpy.model.cluster.node import runs_last_release
+from swarmpy.model.spec.service_spec import Mount
+from swarmpy.model.states import TaskState
+from swarmpy.model.storage.backup import BackupStatus, Omission
+from swarmpy.model.storage.backup_scope import copy_backup_name, directory_backup_name, excluded_patterns, is_excluded
+from swarmpy.model.storage.mounts import is_system_path, local_mounts, node_directory, writable_mounts
+from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.workload.service import Service
+
+
+@dataclass(frozen=True, slots=True)
+class WrittenData:
+    """A volume or directory to which a replica has written on one node.
+
+    Attributes:
+        name: the name of its backups, unless other nodes have their own copies.
+        source: the volume's name, or the path on the node, also for a volume that mounts one.
+        exclude: the patterns of the files that the service's backups leave out.
+        omission: why the service's backups leave out all of it.
+    """
+
+    claim: VolumeClaim
+    mount: Mount
+    name: str
+    source: str
+    exclude: tuple[str, ...]
+    omission: Omission | None
+
+
+def written_data(view: StoreView, service: Service) -> Iterator[WrittenData]:
+    spec, policy = service.effective_spec, service.spec.backup
+    entries = policy.exclude if policy else ()
+    in_use = _global_data(view, service) if spec.mode.kind.is_global else data_in_use(view, service)
+    for claim, mount in in_use.items():
+        path = claim.source if claim.is_directory else node_directory(mount)
+        # A volume may be mounted several times, with different subpaths.
+        mounts = [other for other in writable_mounts(spec.task) if other.source == mount.source] or [mount]
+        kept = [other for other in mounts if not is_excluded(entries, spec, other)]
+        patterns = {pattern for other in kept for pattern in excluded_patterns(entries, spec, other)}
+        patterns.update(filter(None, (other.options.get("subpath") for other in mounts if other not in kept)))
+        omission = _omission(view, service, claim, mount, path) if kept else Omission.EXCLUDED
+        name = directory_backup_name(service.stack, path) if path else claim.source
+        yield WrittenData(claim, mount, name, path or claim.source, tuple(sorted(patterns)), omission)
+
+
+def status_of(view: StoreView, claim: VolumeClaim) -> BackupStatus | None:
+    """Return the status of the backups of a replica's volume or directory. One with a schedule is preferred."""
+    service = next(iter(view.find(SERVICES, "name", claim.service)), None)
+    mount = claimed_mount(view, claim)
+    path = claim.source if claim.is_directory else "" if mount is None else node_directory(mount)
+    name = directory_backup_name("" if service is None else service.stack, path) if path else claim.source
+    names = (copy_backup_name(name, claim.node_id), name, copy_backup_name(name, claim.node_name))
+    statuses = filter(None, (view.get(BACKUPS, candidate) for candidate in names))
+    return min(statuses, key=lambda status: not status.schedule, default=None)
+
+
+def remote_volumes(service: Service) -> dict[str, Omission]:
+    """Return the volumes that a service writes to and that are on no node, each with why backups leave it out."""
+    task = service.effective_spec.task
+    remote = (mount for mount in writable_mounts(task) if mount not in local_mounts(task))
+    return {mount.source: Omission.FILE_SERVER if _has_server(mount) else Omission.DRIVER for mount in remote}
+
+
+def _has_server(mount: Mount) -> bool:
+    return mount.driver in ("", LOCAL) and mount.driver_options.get("type") != "tmpfs"
+
+
+def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
+    """Return where each replica's newest data is, as a map from volume claim to mount, ordered by replica slot.
+
+    A claim records which node has a replica's data in one volume or directory. Replicas that were removed by scaling
+    down are left out, since their data no longer changes. They are included only if the service has no replicas left.
+    """
+    name = service.name.casefold()
+    if not (claimed := {claim.slot for claim in claims_by(view, "service", name)}):
+        return {}
+    slots = {task.slot for task in view.find(TASKS, "service_id", service.id) if task.desired_state < TaskState.REMOVE}
+    locations = (location for slot in slots or claimed for location in locate(view, name, slot).values())
+    # If a replica's volume is now on a file server, its newest claim says that it has no local data (`is_void`). Use
+    # that claim, not an older local one.
+    claims = filter(
+        None, (location.history[0] if slots and location.history[0].is_void else location.own for location in locations)
+    )
+    newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
+    by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
+    return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}
+
+
+def _global_data(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
+    """Return the data on the nodes that a global service runs on. Its tasks have no claims, so these are made up."""
+    name, found = service.name.casefold(), {}
+    tasks = sorted(view.find(TASKS, "service_id", service.id), key=lambda task: task.created_at)
+    wanted = {task.node_id or task.pinned_to for task in tasks if task.is_wanted}
+    started = {
+        task.node_id: task
+        for task in tasks
+        if task.pid or task.state is TaskState.RUNNING or task.exit_code is not None
+    }
+    for node_id, task in sorted(started.items()):
+        node, version = view.get(NODES, node_id), view.get(SERVICE_VERSIONS, task.service_version_id)
+        if node is not None and version is not None and node_id in wanted:
+            for source, mount in mounts_by_source(version, task, node).items():
+                found[VolumeClaim(claim_id(name, 0, node_id, source), name, 0, source, node_id, node.name)] = mount
+    return found
+
+
+def _omission(view: StoreView, service: Service, claim: VolumeClaim, mount: Mount, path: str) -> Omission | None:
+    if not path:
+        return Omission.DRIVER if mount.driver_options else None
+    if is_system_path(path):
+        return Omission.SYSTEM_PATH
+    if claim.is_known_remote or claim.is_void:
+        return Omission.FILE_SERVER
+    if not _is_deployed_since_upgrade(view, service):
+        return Omission.UNTIL_DEPLOY
+    return Omission.OLD_NODE if runs_last_release(view.get(NODES, claim.node_id)) else None
+
+
+def _is_deployed_since_upgrade(view: StoreView, service: Service) -> bool:
+    """Return whether a service was created, updated or deployed since backups have begun to cover directories.
+
+    An upgrade alone must not start to upload a directory, or to pause its writers.
+    """
+    cluster = get_cluster(view)
+    deploys = view.find(STACK_DEPLOYS, "stack", service.stack) if service.stack else ()
+    revision = max((service.spec_revision, *(deploy.version for deploy in deploys)))
+    return cluster.feature_level >= features.BACKUP_SCOPE and revision > cluster.finalized_revision
