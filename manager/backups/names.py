@@ -20,6 +20,8 @@ def resolve(view: StoreView, ref: str) -> str:
     if not (ref := normalize_source(ref)):
         return ref
     statuses = [status for status in visible(view).all(BACKUPS) if status.volume and not status.is_barred]
+    if ref.endswith("@"):  # the backups from before there were copies
+        ref, statuses = ref[:-1], [status for status in statuses if not status.is_copy]
     found = [status for status in statuses if ref in (status.volume, status.name, status.source)]
     if not found:
         found = [status for status in statuses if ref == f"{status.source or status.volume}@{status.node}"]

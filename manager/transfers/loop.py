@@ -230,6 +230,8 @@ class TransferRunner:
                 remove = partial(self._nodes.remove, transfer.old_node_id, transfer.replaced_name(volume))
                 if await self._try_on_node(transfer.old_node_id, remove):
                     notes.append(f"an outdated copy of {volume} may be left on node {transfer.old_node_name}")
+        if transfer.is_committed and transfer.kind is TransferKind.RESTORE:
+            notes += dict.fromkeys(plan.awaited_data(self._store.view(), transfer))
         if left := sorted({claim.location for claim in left_copies(self._store.view(), transfer)}):
             notes.append(f"what other services wrote while they lacked the data is kept in {', '.join(left)}")
         await self._write(transfer, partial(plan.end, "; ".join(notes)))

@@ -32,7 +32,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.transfers import claims
 from swarmpy.manager.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes import transitions
-from swarmpy.manager.volumes.affinity import has_affinity
+from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
 from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
 from swarmpy.model.cluster.host_programs import describe_faults
 from swarmpy.model.placement.required_capabilities import blocking_faults
@@ -158,6 +158,8 @@ def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Ite
         service = None if newest is None else view.get(SERVICES, newest.service_id)
         if newest is None or service is None or newest.desired_state is TaskState.REMOVE:
             continue
+        if not newest.node_id and affinity_of(view, newest).lacking:
+            continue  # it needs another restore, as `awaited_data` reports
         settle_s = min(service.spec.update.monitor_s, MAX_SETTLE_S)
         if not any(
             task.is_endpoint
@@ -168,6 +170,15 @@ def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Ite
             has_failed = any(task.state is TaskState.FAILED and task.created_at > transfer.created_at for task in tasks)
             hint = f"; it has failed: see `swarmpy service logs {service.name}`" if has_failed else ""
             yield f"waits for {service.name}.{newest.slot_id} to be ready{hint}"
+
+
+def awaited_data(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:
+    """Yield a note for each directory or volume without which a restored replica still cannot start."""
+    pending = (user.task for user in volume_users(view, transfer.volumes) if not user.task.node_id)
+    for affinity in (affinity_of(view, task) for task in pending if task.is_wanted):
+        for claim in affinity.binding if affinity.lacking else ():
+            if claim.source not in transfer.volumes and claim.node_id != transfer.node_id:
+                yield f"{claim.replica} still waits for {claim.label}, which was not restored: see `swarmpy alert issues`"
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:

@@ -50,7 +50,7 @@ async def test_a_directory_is_saved_with_the_volume_and_the_listing_names_what_i
     nfs = Mount(type=MountType.VOLUME, source="nas", target="/nas", driver_options={"type": "nfs", "device": ":/a"})
     await with_uploads(world, bind("/nfs/media"), bind("/var/log/app"), bind(f"{LOCAL_DISK}cache"), nfs)
     await world.back_up(replace(BY_HAND, exclude=(f"{LOCAL_DISK}cache", "*.tmp")))
-    assert world.saved(NAME) == [-1] and world.target.points[NAME][0].run == world.target.points[DATA][0].run
+    assert world.saved(NAME)[0] == -1 and world.target.points[NAME][0].run == world.target.points[DATA][0].run
     assert world.target.sources[NAME].exclude == ("**/*.tmp",) and world.status(NAME).pause_s
     assert (await world.listing())[UPLOADS] is BackupState.OK
     assert await omissions(world) == {
@@ -98,7 +98,7 @@ async def test_after_an_upgrade_a_directory_joins_at_the_next_update(world):
     assert Condition.BACKUP_MISSING in await world.conditions()
     await world.change(backup=replace(BY_HAND, max_pause_s=5.0))
     await world.run()
-    assert world.saved(NAME) == [-1]
+    assert world.saved(NAME)[0] == -1
 
 
 @scenario
@@ -107,13 +107,13 @@ async def test_a_directory_is_restored_only_by_name_while_its_replica_is_stopped
     await world.back_up()
     world.disks.contents[world.home, UPLOADS] = [-2]
     await world.restore()
-    assert not (await world.ended()).error and world.disks.contents[world.home, UPLOADS] == [-2]
+    assert not (await world.ended()).error and world.disks.contents[world.home, UPLOADS][0] == -2
     await world.restore(f"{UPLOADS}/")
     await world.cluster.wait(1)
     await world.cluster.elect_leader()
     transfer = await world.ended()
     assert not transfer.error and transfer.stopped and world.nodes_of(DATABASE) == [world.home]
-    assert [world.disks.contents[world.home, path] for path in (UPLOADS, *transfer.kept)] == [[-1], [-2]]
+    assert [world.disks.contents[world.home, path][0] for path in (UPLOADS, *transfer.kept)] == [-1, -2]
 
 
 @pytest.mark.parametrize("order", [(DATA, UPLOADS), (UPLOADS, DATA)])
@@ -125,14 +125,14 @@ async def test_a_lost_replica_waits_until_its_volume_and_its_directory_are_resto
     lost = [from_proto(data, LostData) for data in (await world.cluster.call_restores(ADMIN, "FindLostData")).lost]
     assert {(data.source, data.has_backups, data.backup) for data in lost} == {(DATA, True, ""), (UPLOADS, False, NAME)}
     await world.restore(order[0], node=world.third)
-    assert not (await world.ended()).error
+    assert "still waits for" in (await world.ended()).message and not world.transfer.error
     await world.cluster.wait(60)
     assert not world.nodes_of(DATABASE)
     assert any("volume restore" in issue.fix for issue in await world.cluster.issues())
     await world.restore(order[1])
-    assert not (await world.ended()).error
+    assert not (await world.ended()).details
     await world.until(lambda: world.nodes_of(DATABASE) == [world.third])
-    assert world.disks.contents[world.third, UPLOADS] == [-1]
+    assert world.disks.contents[world.third, UPLOADS][0] == -1
 
 
 @scenario

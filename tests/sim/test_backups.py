@@ -199,16 +199,6 @@ async def test_a_policy_without_a_target_is_an_issue_until_there_is_one(world):
 
 
 @scenario
-async def test_replicas_with_different_data_under_one_name_are_not_backed_up_in_part(world):
-    await world.add_target()
-    world.model.excused.add(DATA)
-    await world.change(backup=BY_HAND, mode=ServiceMode(replicas=2))
-    await world.cluster.wait(10)
-    with pytest.raises(SwarmError, match="different data under this name"):
-        await world.run()
-
-
-@scenario
 async def test_the_next_leader_repeats_an_interrupted_backup(world):
     await world.back_up()
     world.target.duration_s = 20

@@ -59,11 +59,22 @@ async def test_a_dump_does_not_stand_for_the_files_of_another_service(world):
 
 
 @scenario
-async def test_a_service_is_not_reported_as_backed_up_by_another_nodes_volume(world):
+async def test_each_nodes_copy_of_a_volume_is_saved_and_restored_by_itself(world):
     await world.back_up()
     await add_worker(world, world.other, BY_HAND)
-    with pytest.raises(SwarmError, match=f"{DATABASE} and {WORKER} have different data under this name"):
-        await world.run(WORKER)
+    for name in (DATABASE, WORKER):
+        await world.run(name)
+    assert set(world.saved(f"{DATA}.at-{world.home}")).isdisjoint(world.saved(f"{DATA}.at-{world.other}"))
+    with pytest.raises(SwarmError, match="several separate backups"):
+        await world.restore()
+    (earlier,) = (await world.cluster.call_backups(ADMIN, "ListPoints", volume=f"{DATA}@")).points
+    assert earlier.id == world.target.points[DATA][0].id
+
+    tasks = world.cluster.serving(DATABASE)
+    await world.restore(f"{DATA}@{world.other}")
+    await world.until(lambda: world.transfer.has_ended)
+    assert (world.transfer.error, world.transfer.node_name) == ("", world.other)
+    assert world.cluster.serving(DATABASE) == tasks and world.nodes_of(WORKER) == [world.other]
 
 
 @scenario

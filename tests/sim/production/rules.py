@@ -47,7 +47,7 @@ class TaskObserver:
     def started(self, process: Process) -> None:
         model = self._model
         self._follow_transfers()
-        for volume in process.volumes:
+        for volume in process.volumes if process.slot else ():  # a global task has its own volume on each node
             if model.data_nodes.setdefault(volume, process.node) != process.node:
                 if volume not in model.excused:
                     model.violations.append(f"rule 2: {volume} was left on {model.data_nodes[volume]} without notice")

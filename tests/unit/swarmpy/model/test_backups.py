@@ -35,10 +35,10 @@ KEY = new_recovery_key(bytes)
 @pytest.mark.parametrize(
     ("line", "flag", "text"),
     [
-        ("--backup-keep 1d", "backup", "no named local volume"),
-        ("--backup-keep 1d --mount type=bind,src=/a,dst=/a", "backup", "no named local volume"),
+        ("--backup-keep 1d", "backup", "no local volume or directory"),
+        ("--backup-keep 1d --mount type=bind,src=/var/log,dst=/a", "backup", "system paths"),
         (f"--backup-keep 1d {VOLUME},volume-opt=type=nfs,volume-opt=device=:/a", "backup", "file server"),
-        (f"--backup-keep 1d {VOLUME} --mode global", "backup", "only to replicated services"),
+        (f"--backup-keep 1d {VOLUME} --mode replicated-job", "backup", "does not apply to"),
         (f"--backup-keep 1d {VOLUME} --volume-affinity none", "backup", "empty volume"),
         (f"{VOLUME} --backup-schedule often", "backup-schedule", "not a valid schedule"),
         (f"{VOLUME} --backup-max-pause 1h", "backup-max-pause", "at most 600s"),
@@ -215,7 +215,7 @@ def test_retention_counts_from_the_latest_backup_and_spares_the_snapshots_of_use
     snapshots += [
         snapshot("a", 91, "backup"),
         snapshot("b", 92, "backup"),
-        snapshot("first pass", 99, "warm-up"),
+        snapshot("first pass", 99, "warm-up", "run-1"),
         latest,
     ]
     assert expired(snapshots, latest.point, 10) == ["old", "first pass"]
