@@ -178,7 +178,7 @@ def awaited_data(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:
     for affinity in (affinity_of(view, task) for task in pending if task.is_wanted):
         for claim in affinity.binding if affinity.lacking else ():
             if claim.source not in transfer.volumes and claim.node_id != transfer.node_id:
-                yield f"{claim.replica} still waits for {claim.label}, which was not restored: see `swarmpy alert issues`"
+                yield f"{claim.replica} still waits for {claim.label}, which was not restored: restore it too"
 
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
