@@ -129,6 +129,8 @@ PURE: Final = (
     "swarmpy/security/names.py",
     "swarmpy/security/tokens.py",
     "manager/alerts/advice.py",
+    "manager/backups/guard.py",
+    "manager/policy/drill.py",
     "manager/deploys/adoptions.py",
     "manager/alerts/backups.py",
     "manager/alerts/clones.py",

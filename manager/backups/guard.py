@@ -154,7 +154,7 @@ def _narrowing(old: BackupPolicy, new: BackupPolicy, now: float) -> str:
     """Return how new backups may hold less than the earlier ones, or an empty string if they cannot."""
     if new.target != old.target:
         return f"the target was changed from {old.target}"
-    if set(new.exclude) - set(old.exclude) or set(old.include) - set(new.include):
+    if set(new.exclude) - set(old.exclude):
         return "more files were left out"
     if new.mode is not old.mode and (old.mode, new.mode) != (BackupMode.LIVE, BackupMode.PAUSE):
         return f"the mode was changed from {old.mode} to {new.mode}"
