@@ -295,7 +295,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         keeps_files=old.keeps_files or new.keeps_files,  # the leader stops sending this flag once the task must stop
         file_fate=new.file_fate,
         reports_image_volumes=new.reports_image_volumes,
-        version=new.version if _count_image_volumes(new) > _count_image_volumes(old) else old.version,
+        version=new.version if _count_additions(new) > _count_additions(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
         is_confined=new.is_confined,
         restart=new.restart,
@@ -305,5 +305,6 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
     return None if merged == old else merged
 
 
-def _count_image_volumes(task: Assignment) -> int:
-    return sum(map(is_image_volume, task.version.task.container.mounts))
+def _count_additions(task: Assignment) -> int:
+    """Return how many volumes and sent directories the leader has added to a task's version."""
+    return sum(map(is_image_volume, task.version.task.container.mounts)) + len(task.version.sent_directories)

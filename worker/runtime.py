@@ -273,6 +273,7 @@ class TaskRuntime:
                     group.create_task(self.image_collector.run())
                 if self.containers is not None:
                     group.create_task(self.containers.unsaved_files.run(self.runner))
+                    group.create_task(self.containers.sent_files.run())
                     group.create_task(delete_expired_volumes(self.containers.volume_catalog, self._clock))
                 if self.api is not None:
                     from swarmpy.worker.standalone.recovery import recover_execs_and_pauses, save_boot_marker

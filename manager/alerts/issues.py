@@ -33,6 +33,7 @@ from swarmpy.manager.alerts.outages import (
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
+from swarmpy.manager.alerts.sent_directories import sent_directory_issues
 from swarmpy.manager.alerts.server_errors import for_server_errors, is_explained, still_served
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.split_data import for_split_data
@@ -500,6 +501,8 @@ def _check_data(view: StoreView, service: Service, now: float) -> _Checks:
         yield _IssueDetails(Condition.DATA_MISSING, Severity.CRITICAL, "waits for data that is missing", missing)
     if (split := for_split_data(view, service)) is not None:
         yield _IssueDetails(Condition.DATA_SPLIT, Severity.WARNING, "has replicas that see different files", split)
+    for sent in {issue.condition: issue for issue in sent_directory_issues(view, service)}.values():
+        yield _IssueDetails(sent.condition, Severity.WARNING, sent.summary, sent.advice)
     if (wait := service.member_wait) is not None:
         summary, found = "has an update or a drain that waits for a member", advice.for_awaited_member(service, wait)
         yield _IssueDetails(Condition.MEMBER_AWAITED, Severity.WARNING, summary, found, wait.since)

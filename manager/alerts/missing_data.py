@@ -25,7 +25,7 @@ def for_missing_data(view: StoreView, service: Service, now: float) -> IssueAdvi
 
     A replica that only reads a shared volume is skipped, since the issue of the volume's writers covers it.
     """
-    if not service.spec.task.container.mounts and not service.image_volumes:
+    if not service.spec.task.container.mounts and not service.has_added_volumes:
         return None
     waiting = (task for task in view.find(TASKS, "service_id", service.id) if waits_for_missing_data(task))
     for task in sorted(waiting, key=lambda task: task.slot):

@@ -46,8 +46,8 @@ def _differing(view: StoreView, service: Service, directory: SentDirectory) -> S
             continue
         other = view.get(NODES, others[0]) or Node(id=others[0])
         cause = (
-            f"a task has written {path} in {directory.path} on node {node.name}, but each node has its own copy of that "
-            f"directory, and the service also runs on {other.name}; nothing is deleted"
+            f"a task has written {path} in {directory.path} on node {node.name}, but each node has its own copy "
+            f"of that directory, and the service also runs on {other.name}; nothing is deleted"
         )
         acknowledge = remedies.acknowledge_files(service.name)
         fix = (

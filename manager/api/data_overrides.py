@@ -8,6 +8,7 @@ import msgspec
 
 from swarmpy.errors import precondition
 from swarmpy.manager.alerts.protection_changes import is_listed
+from swarmpy.manager.alerts.sent_directories import sent_directory_issues
 from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths, unacknowledged_rescues
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.operations.waits import Operations
@@ -91,7 +92,8 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
     reported = reported_by_service(tx, reports).get(service.name.casefold(), ())
     paths = unacknowledged_paths(service, reported)[:MAX_ACKNOWLEDGED]
     rescues = [task.files for task in unacknowledged_rescues(tx, service, reported)][:MAX_ACKNOWLEDGED_RESCUES]
-    accepted = _accept_half_initialized(tx, service)
+    service, written = _accept_sent_directories(tx, service)
+    accepted = [*_accept_half_initialized(tx, service), *written]
     if not claims and not paths and not rescues and not accepted:
         raise precondition(f"service {service.name} has left no data behind: there is nothing to acknowledge")
     for claim in claims:
@@ -102,6 +104,18 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
         tx.update(SERVICES, msgspec.structs.replace(service, acknowledged_files=all_paths, acknowledged_rescues=ids))
     volumes = (f"the rescued volume {files.volume}" for files in rescues)
     return [*dict.fromkeys(claim.location for claim in claims), *paths, *volumes, *accepted]
+
+
+def _accept_sent_directories(tx: Transaction, service: Service) -> tuple[Service, list[str]]:
+    """End the issues about a service's sent directories. Return the stored service, and their descriptions."""
+    if not (reported := [issue.directory for issue in sent_directory_issues(tx, service)]):
+        return service, []
+    directories = tuple(
+        msgspec.structs.replace(directory, is_acknowledged=True) if directory in reported else directory
+        for directory in service.sent_directories
+    )
+    service = tx.update(SERVICES, msgspec.structs.replace(service, sent_directories=directories))
+    return service, [f"what its tasks write in {directory.path}" for directory in reported]
 
 
 def _accept_half_initialized(tx: Transaction, service: Service) -> list[str]:

@@ -12,7 +12,6 @@ from swarmpy.model.placement.shared_volumes import peak_tasks, separate_data_edi
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType
 from swarmpy.model.storage.engines import database_mounts
-from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_single_replica, local_mounts, normalize_source
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Service
@@ -22,7 +21,7 @@ from swarmpy.model.workload.update_defaults import is_database
 def check_database_replicas(view: StoreView, service: Service | None, spec: ServiceSpec) -> None:
     """Raise FAILED_PRECONDITION if `spec` would start a second database, empty or on the first one's files."""
     if service is not None:
-        _check_scaling(view, service, with_image_volumes(spec, service.image_volumes, service.id))
+        _check_scaling(view, service, service.with_volumes(spec))
     if not (mounts := _common_database_mounts(view, spec)):
         return
     is_deployed = service is not None and peak_tasks(service.spec) >= peak_tasks(spec)

@@ -47,6 +47,7 @@ from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.manager.volumes.replica_data import gathering_notes
+from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database, without_overlap
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.networking.endpoints import ServicePort
@@ -117,6 +118,7 @@ def create_service(
     service = with_remote_database(tx, keep_engine_data(tx, with_cluster_defaults(tx, service)))
     mounted = with_image_volumes(wanted, service.image_volumes, service_id)
     tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, mounted, target_ports(wanted), auth, now_s))
+    service = record_sent_directories(tx, service)
     origin = VersionOrigin(user=current_caller().user, source=options.source)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
     record_deploy(tx, deploy_id, None, service, now_s)
@@ -313,6 +315,7 @@ def replace_spec(
         tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, ports, pull_auth, now_s))
         # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
+        changed = record_sent_directories(tx, changed)
     elif spec.labels != service.spec.labels:
         _relabel(tx, changed)
     return tx.update(SERVICES, update_job_runs(tx, carry_over_replicas(service, changed), service.spec))

@@ -11,6 +11,7 @@ from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import RunState, TaskState, UpdateOrder, VolumeAffinity
@@ -74,10 +75,11 @@ def start_hook(tx: Transaction, service: Service, job_id: str, now_s: float) -> 
         updated_at=now_s,
         spec_revision=tx.revision,
         runs=(Run(iteration=1, spec_version=1, started_at=now_s, total=1),),
+        sent_directories=service.sent_directories,
     )
     template = replace(template, id=version_id(job_id, 1), service_id=job_id, number=1, created_at=now_s)
     tx.create(SERVICE_VERSIONS, replace(template, name=spec.name, task=spec.task, ports=()))
-    tx.create(SERVICES, job)
+    tx.create(SERVICES, record_sent_directories(tx, job))
     run = HookRun(
         spec_version=service.spec_version,
         state=HookState.RUNNING,

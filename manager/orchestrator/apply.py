@@ -21,6 +21,7 @@ from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.model.deploys.history import MAX_VERSIONS
 from swarmpy.model.states import HealthAction, RunState, TaskState, UpdateState
 from swarmpy.model.storage.image_volumes import add_image_volumes
@@ -167,6 +168,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         task=add_image_volumes(previous.task, before, service.image_volumes, service.id),
         ports=target_ports(before),
         created_at=now,
+        sent_directories=(),
     )
     reason = service.release.rollback_reason if service.release.spec_version == service.spec_version else ""
     source = inherited_source(tx, service, before, previous.number)
@@ -186,7 +188,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         updated_at=at,
         update_status=with_note(status, "; ".join(notes)),
     )
-    return carry_over_replicas(service, restored)
+    return carry_over_replicas(service, record_sent_directories(tx, restored))
 
 
 def _spec_identity(service: Service) -> tuple[object, ...]:

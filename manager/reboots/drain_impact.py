@@ -17,7 +17,6 @@ from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.cluster.node import DrainImpact, Node
 from swarmpy.model.placement.colocation import available_nodes
 from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
-from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import local_mounts, writable_mounts
 from swarmpy.model.workload.members import has_members
 from swarmpy.model.workload.service import Service
@@ -72,7 +71,7 @@ def describe_interruption(view: StoreView, node: Node, service: Service, tasks: 
     Args:
         verb: what the node does during a temporary drain, such as "reboots". Empty for an ordinary drain.
     """
-    name, spec = service.name, with_image_volumes(service.spec, service.image_volumes, service.id)
+    name, spec = service.name, service.with_volumes(service.spec)
     if spec.restart.condition is RestartCondition.NONE:
         return f"{name} will stop on node {node.name}, and its restart condition does not let it start again"
     if spec.mode.kind.is_global and not verb:

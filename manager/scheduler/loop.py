@@ -59,6 +59,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.hostnames import choose_hostname
+from swarmpy.manager.volumes.sent_directories import preferred_nodes
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.cluster.node import Node
@@ -396,6 +397,8 @@ class Scheduler:
             preferred.clear()
         preferred = preferred or set(start_nodes(view, requirements.version))
         if sharers is None and not any(affinity.claims for affinity in affinities.values()):
+            if (placement := self._place_near_files(preferred, requirements, tasks)).nodes:
+                return placement
             if (placement := self._place_on(preferred, requirements, tasks)).nodes:
                 return placement
             return self._spread(requirements, tasks, is_whole_group=bool(affinities))
@@ -412,6 +415,18 @@ class Scheduler:
         return PlacementResult(
             {**near.nodes, **together.nodes, **spread.nodes}, {**near.waiting, **together.waiting, **spread.waiting}
         )
+
+    def _place_near_files(
+        self, allowed: Collection[str], requirements: NodeRequirements, tasks: Sequence[Task]
+    ) -> PlacementResult:
+        """Place the tasks that fit where their sent directories may have writes; on `allowed` nodes, if it has any."""
+        chosen: dict[str, str] = {}
+        for task in tasks if requirements.version.sent_directories else ():
+            nodes = preferred_nodes(self._store.view(), requirements.version, task)
+            placement = self._place_on(nodes.intersection(allowed or nodes), requirements, [task])
+            self._take(requirements, [task], placement)
+            chosen |= placement.nodes
+        return PlacementResult(chosen)
 
     def _place_on(
         self, node_ids: Collection[str], requirements: NodeRequirements, tasks: Sequence[Task]

@@ -35,7 +35,6 @@ from swarmpy.model.placement.shared_volumes import (
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
-from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import (
     is_kept_by_default,
     is_system_path,
@@ -119,7 +118,7 @@ def data_image(view: StoreView, spec: ServiceSpec, prefix: str = "") -> str:
 def with_known_volumes(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Return `spec` plus the automatic volumes (for its image's `VOLUME` paths) that the stored service has."""
     service = _named(view, spec.name)
-    return spec if service is None else with_image_volumes(spec, service.image_volumes, service.id)
+    return spec if service is None else service.with_volumes(spec)
 
 
 def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) -> list[str]:

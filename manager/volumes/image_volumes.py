@@ -117,7 +117,9 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
     service_ids = {
         change.after.service_id
         for change in commit.changes_to(SERVICE_VERSIONS)
-        if change.before is not None and change.after is not None and change.before.task != change.after.task
+        if (before := change.before) is not None
+        and change.after is not None
+        and (before.task, before.sent_directories) != (change.after.task, change.after.sent_directories)
     }
     # COMPAT(0.10.0): the running tasks get the rules for data and health when those begin.
     for change in commit.changes_to(CLUSTERS):

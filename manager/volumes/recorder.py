@@ -25,6 +25,7 @@ from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.manager.volumes.location import claims_by, implied_claims, is_orphaned, sibling_claims
 from swarmpy.manager.volumes.reports import depends_on_other_nodes, rejoined_host, with_reports
+from swarmpy.manager.volumes.sent_directories import SentDirectoryRecorder
 from swarmpy.manager.volumes.single_writers import mark_remote_databases
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.cluster.node import is_reachable
@@ -55,6 +56,7 @@ class VolumeClaimRecorder:
     def __init__(self, store: Store) -> None:
         self._store = store
         self._volumes: dict[str, VolumeReport] = {}
+        self._sent_directories = SentDirectoryRecorder(store, self._volumes)
         self._running_tasks: dict[str, Set[str]] = {}
         self._dependent_nodes: set[str] = set()  # the nodes whose claims depend on other nodes' reports
         self._tasks: set[str] = set()
@@ -68,6 +70,7 @@ class VolumeClaimRecorder:
             self._running_tasks.pop(node_id, None)
             return
         before, self._volumes[node_id] = self._volumes.get(node_id), report
+        self._sent_directories.handle_report(before, report)
         if report.copies.keys() - (before.copies.keys() if before else ()):
             # The node may have turned a running task's anonymous volume into a named one. That does not change the
             # stored task, so check the running tasks again.
@@ -102,6 +105,7 @@ class VolumeClaimRecorder:
             async with asyncio.TaskGroup() as group:
                 group.create_task(self._watch_store())
                 group.create_task(self._write())
+                group.create_task(self._sent_directories.run())
                 mark = partial(mark_remote_databases, self._store)
                 group.create_task(keep_watching("databases", self._store, mark, CLUSTERS, SERVICES, VOLUME_CLAIMS))
         finally:

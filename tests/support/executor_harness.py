@@ -26,6 +26,7 @@ from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
+from swarmpy.worker.executor.container.sent_files import SentFiles
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.container.tree_copy import FileMetadata
 from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
@@ -143,6 +144,7 @@ class ExecutorHarness:
             outputs=self.outputs,
             cgroups=cgroups,
         )
+        self._payloads, self._subpaths = shared["files"], volume_mounts.subpaths
         self._create_executor(preparation, catalog, cgroups)
 
     def _create_executor(self, preparation: ContainerPreparer, catalog: VolumeCatalog, cgroups: CgroupManager) -> None:
@@ -157,6 +159,16 @@ class ExecutorHarness:
             teardown=self.ending,
             relief=relief,
             unsaved=self.unsaved,
+            sent=SentFiles(
+                catalog,
+                self._subpaths,
+                self._payloads,
+                self.unsaved,
+                self.directories,
+                tuple,
+                self.containerd.tasks.list,
+                self.clock,
+            ),
             image_volumes=ImageVolumes(
                 catalog, self.rootfs, node_facts, self.containerd.tasks.list, tuple, relief.layer
             ),

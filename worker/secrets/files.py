@@ -17,6 +17,7 @@ from swarmpy.model.spec.payloads import archives, file_references, mounted_files
 from swarmpy.model.spec.secret_variables import secret_variables, variable_value
 from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.archive.file_tree import TreeEntry
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S, ManagerConnection
@@ -95,6 +96,8 @@ class TaskSecretAndConfigFiles:
     async def unpack(self, assignment: Assignment, owner: tuple[int, int], copies: WritableCopies) -> dict[str, Path]:
         """Unpack a task's archives after `provide`. Return the host path of each, keyed by its path in the task.
 
+        The directories that a volume keeps are left out.
+
         Args:
             owner: the uid and gid of the task's user.
             copies: the directory on disk where the writable archives are unpacked.
@@ -102,11 +105,15 @@ class TaskSecretAndConfigFiles:
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if an archive is invalid.
         """
+        known = {directory.target: directory for directory in assignment.version.sent_directories}
         found = archives(assignment.version.task.container)
+        found = {target: parts for target, parts in found.items() if target not in known or not known[target].root}
         if not found:
             return {}
         payloads = {target: [part.payload for part in parts] for target, parts in found.items()}
-        writable = writable_archives(assignment.version.task.container)
+        writable = [target for target in writable_archives(assignment.version.task.container) if target in found]
+        created_at = int(assignment.version.created_at)
+        times = {target: known[target].modified_at if target in known else created_at for target in found}
 
         def write() -> dict[str, Path]:
             trees = self._store.read_archives(assignment.id, payloads)
@@ -116,10 +123,15 @@ class TaskSecretAndConfigFiles:
                 except OSError as error:
                     message = f"cannot write {copies.root}: {error.strerror}; free space or repair the disk"
                     raise SwarmError(Code.RESOURCE_EXHAUSTED, message) from error
-            return copies.paths(writable) | self._store.write_trees(assignment.id, trees, owner)
+            return copies.paths(writable) | self._store.write_trees(assignment.id, trees, owner, times)
 
         # Finish even if cancelled: the task's files are deleted next, and that must not race with the thread.
         return await run_to_completion(asyncio.to_thread(write))
+
+    def read_archive(self, assignment: Assignment, target: str) -> list[TreeEntry]:
+        """Return the entries of a task's archive after `provide`. This blocks, and raises like `unpack`."""
+        payloads = [part.payload for part in archives(assignment.version.task.container)[target]]
+        return self._store.read_archives(assignment.id, {target: payloads})[target]
 
     def _render_template(self, assignment: Assignment, template: FileReference) -> bytes:
         """Render a templated secret or config for a task. Bytes that are not valid UTF-8 pass through unchanged."""

@@ -159,7 +159,11 @@ class SecretAndConfigDataStore:
         return found
 
     def write_trees(
-        self, task_id: str, archives: Mapping[str, Sequence[TreeEntry]], owner: tuple[int, int]
+        self,
+        task_id: str,
+        archives: Mapping[str, Sequence[TreeEntry]],
+        owner: tuple[int, int],
+        times: Mapping[str, int],
     ) -> dict[str, Path]:
         """Unpack a task's read-only archives, unless they are already unpacked. Slow: use a thread.
 
@@ -167,6 +171,7 @@ class SecretAndConfigDataStore:
 
         Args:
             owner: the uid and gid of the task's user.
+            times: the modification time of each archive's files, in Unix seconds.
 
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if there is no space.
@@ -177,8 +182,8 @@ class SecretAndConfigDataStore:
                 self._trees.mkdir(mode=0o700, exist_ok=True)
                 shutil.rmtree(temporary, ignore_errors=True)
                 temporary.mkdir()
-                for number, entries in enumerate(archives.values()):
-                    write_tree(entries, temporary / str(number), owner)
+                for number, (target, entries) in enumerate(archives.items()):
+                    write_tree(entries, temporary / str(number), owner, modified_at=times[target])
                 temporary.rename(trees)
         return {target: trees / str(number) for number, target in enumerate(archives)}
 

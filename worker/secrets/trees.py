@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from swarmpy.util.archive.file_tree import TreeEntry
 from swarmpy.util.trees import ignore_error, remove_tree
+from swarmpy.worker.volume.sent.tree import Tree
 
 
 class WritableTree(NamedTuple):
@@ -38,15 +39,19 @@ def shared_directory_mode(target: str) -> int:
 
 
 def write_tree(
-    entries: Iterable[TreeEntry], root: Path, owner: tuple[int, int], writable: WritableTree | None = None
+    entries: Iterable[TreeEntry],
+    root: Path,
+    owner: tuple[int, int],
+    writable: WritableTree | None = None,
+    *,
+    modified_at: int = 0,
 ) -> None:
     """Write the entries that `unpack_tree` returned into the directory `root`.
-
-    The files get the current modification time, so that HTTP caches notice a new version, and also a rollback.
 
     Args:
         owner: the uid and gid of the task's user, who becomes the owner of the files that are not world-readable, or of
             all files if `writable`.
+        modified_at: the modification time of read-only files, in Unix seconds; 0 for the current time.
     """
     for entry in entries:
         path = root / os.fsdecode(entry.path)
@@ -59,8 +64,8 @@ def write_tree(
             mode = writable.directory_mode(owner[0]) if writable else mode
         else:
             path.write_bytes(entry.data)
-            if writable:
-                os.utime(path, ns=(writable.unpacked_ns, writable.unpacked_ns))
+            if modified_ns := writable.unpacked_ns if writable else modified_at * 10**9:
+                os.utime(path, ns=(modified_ns, modified_ns))
         path.chmod(mode)
         if writable or not entry.mode & stat.S_IROTH:
             os.chown(path, *owner)
@@ -68,6 +73,8 @@ def write_tree(
 
 class WritableCopies:
     """A task's writable copies of its archives, in `tasks/<id>/files/`. They are on disk, since they can grow.
+
+    Only a service outside a stack has them, and every task until the upgrade is finalized.
 
     The directory has the same modification time as the unpacked files, so a file with a different time was changed by
     the task.
@@ -107,9 +114,11 @@ def create_mount_point(root: Path, relative: str, *, is_directory: bool) -> None
     path = Path(os.path.realpath(root / relative))
     if not path.is_relative_to(root):
         return
-    for missing in (directory for directory in (*reversed(path.parents), path) if not os.path.lexists(directory)):
-        if missing != path or is_directory:
-            missing.mkdir()
-        else:
-            missing.touch()
-        missing.chmod(0o755)
+    names = path.relative_to(root).parts
+    with Tree(root) as tree:  # another task may be writing to it
+        for depth in range(1, len(names) + 1):
+            inner = "/".join(names[:depth])
+            if depth < len(names) or is_directory:
+                tree.make_directory(inner, 0o755)
+            elif tree.status(inner) is None:
+                tree.create(inner, stat.S_IFREG | 0o755, b"", None)

@@ -98,6 +98,7 @@ class Volume(Model, frozen=True):
         named: a user chose the name. Older records lack this field, so the name's format decides.
         first_options: its options before they were first changed.
         used_at, used_by: when the volume was last given to a replica for writing, and to which replica.
+        written: see `VolumeCopy`.
         directories: the identities of the directories in which replicas have used the data, latest first.
         data_since: when the data began, which is before `created_at` if it came from elsewhere; 0 if that is unknown.
         recovers: for an empty staging volume, the volume that takes its place in the swap.
@@ -117,6 +118,7 @@ class Volume(Model, frozen=True):
     used_by: str = ""
     directories: tuple[DataDirectory, ...] = ()
     first_start: FirstStart | None = None
+    written: tuple[str, ...] = ()
     data_since: float = 0.0
     recovers: str = ""
 
@@ -219,7 +221,7 @@ class VolumeStore:
         if directory is not None and volume.has_left(directory):
             used_at = 0.0
         copy = VolumeCopy(volume.created_at, used_at, volume.used_by, inode, is_empty, transfer_id, file_system_id)
-        return copy, directory
+        return msgspec.structs.replace(copy, written=volume.written), directory
 
     def require_copy(self, name: str, required: VolumeCopy) -> None:
         """Raise FAILED_PRECONDITION, with the reason DATA_MISSING, unless the volume has the `required` data."""
@@ -337,6 +339,11 @@ class VolumeStore:
         """Change fields of a volume's record. Raises NOT_FOUND."""
         with self._write_lock:
             return self._write(msgspec.structs.replace(self.get(name), **fields))
+
+    def record_written(self, name: str, paths: tuple[str, ...]) -> None:
+        """Record the data files in the volume of a sent directory, and have them reported."""
+        self.amend(name, written=paths)
+        self._notify(name)
 
     def share(self, name: str) -> None:
         """Make an anonymous volume outlive its task, unless it is gone already."""

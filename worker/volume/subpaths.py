@@ -44,6 +44,14 @@ class SubpathMounts:
         self._root = root
         self._mounter = mounter
 
+    def path(self, task_id: str, target: str) -> Path:
+        """Return the mount point that `acquire` uses."""
+        return self._root / task_id / hashlib.sha256(target.encode()).hexdigest()[:16]
+
+    def has_mounts(self, task_id: str) -> bool:
+        """Return whether a task has a subpath mounted. That ends with its release, or with a reboot. This blocks."""
+        return any(map(self._mounter.is_mounted, (self._root / task_id).glob("*")))
+
     async def acquire(self, volume: Path, subpath: str, task_id: str, target: str) -> Path:
         """Bind-mount subpath `subpath` of a volume until the task calls `release`. Return the mount point.
 
@@ -54,7 +62,7 @@ class SubpathMounts:
         Raises:
             SwarmError: FAILED_PRECONDITION if the subpath cannot be mounted or the volume does not respond.
         """
-        path = self._root / task_id / hashlib.sha256(target.encode()).hexdigest()[:16]
+        path = self.path(task_id, target)
         try:
             await run_in_dedicated_thread(partial(self._mount, volume, subpath, path), _MOUNT_TIMEOUT_S)
         except TimeoutError as error:

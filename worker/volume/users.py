@@ -8,8 +8,10 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.mounts import local_mounts, normalize_source
+from swarmpy.model.storage.sent_directories import SentDirectory
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.containerd.types import Container
@@ -94,6 +96,12 @@ def written_volumes(task: Assignment, node: NodeInfoForTasks) -> set[str]:
     return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME}
 
 
+def sent_volumes(task: Assignment) -> list[tuple[str, SentDirectory]]:
+    """Return the task's sent directories that a volume keeps, each with the volume's name."""
+    kept = (directory for directory in task.version.sent_directories if directory.root)
+    return [(directory.volume(task.version.labels.get(STACK_LABEL, "")), directory) for directory in kept]
+
+
 def written_paths(task: Assignment, node: NodeInfoForTasks) -> set[str]:
     """Return the bind mount sources that a replica writes to; none if its templates are invalid, as it cannot run."""
     mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
@@ -114,6 +122,7 @@ def _volume_names(task: Assignment, node: NodeInfoForTasks) -> Collection[str]:
     """Return the names of the volumes that a task asks for; none if its templates are invalid, as it cannot run."""
     mounts = task.version.task.container.mounts
     try:
-        return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME} - {""}
+        names = {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME} - {""}
+        return names.union(name for name, _ in sent_volumes(task))
     except SwarmError:
         return ()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shlex
 import stat
 from collections.abc import Collection, Iterable, Mapping, Sequence
@@ -16,13 +17,14 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.order import StackService
 from swarmpy.deploy.packing.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.deploy.packing.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
-from swarmpy.deploy.packing.project_volumes import is_for_init_scripts
+from swarmpy.deploy.packing.project_volumes import is_for_init_scripts, path_below
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Mount, ServiceSpec
 from swarmpy.model.storage.engines import DATABASE_SUFFIXES
+from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
 from swarmpy.util.units import human_bytes
 
@@ -62,6 +64,7 @@ class UploadBuilder:
         mounts = (mount for service in services for mount in service.spec.task.container.mounts)
         self._volumes = {mount.source.removeprefix(f"{stack}_") for mount in mounts}
         self._uploads: dict[str, Upload] = {}
+        self._writable: dict[str, SourceFiles] = {}
         self._data_volumes: dict[str, str] = {}  # the suggested volume for each source that may be meant for data
 
     def build(self, binds: Iterable[BindMount]) -> list[tuple[BindMount, Upload]]:
@@ -69,7 +72,7 @@ class UploadBuilder:
         built = []
         # Handle writable mounts first. If a source is rejected because a service writes data to it, then read-only
         # mounts of the same source are rejected too.
-        for bind in sorted(binds, key=lambda bind: bind.mount.read_only):
+        for bind in sorted(binds, key=lambda bind: (bind.mount.read_only, bind.source.count("/"))):
             try:
                 built.append((bind, self._upload(bind)))
             except MutableDataError as error:
@@ -89,6 +92,8 @@ class UploadBuilder:
         if name not in self._uploads:
             files = self._project.read(MountSource(Path(bind.source), bind.mount.read_only, bind.hidden))
             labels, summary = {STACK_LABEL: self._stack, ARCHIVE_LABEL: relative}, _summarize(relative, files)
+            if root := self._written_root(bind, files):
+                labels[ROOT_LABEL] = root
             specs = (
                 SecretSpec(name=f"{name}.{part}", labels=labels, data=data)
                 for part, data in pack_tree(files.entries, MAX_SECRET_BYTES).items()
@@ -98,6 +103,19 @@ class UploadBuilder:
             ]
             self._uploads[name] = Upload(name, files, parts)
         return self._uploads[name]
+
+    def _written_root(self, bind: BindMount, files: SourceFiles) -> str:
+        """Return the outermost path with which a mount shares what tasks write; empty if it needs no label for that.
+
+        A directory that the outer upload lacks, such as one with keys that Git ignores, stays apart from it.
+        """
+        for source, outer in self._writable.items():
+            inner = os.fsencode(path_below(bind.source, source))
+            if bind.source == source or (files.is_directory and inner and any(e.path == inner for e in outer.entries)):
+                return self._project.display(source)
+        if not bind.mount.read_only:
+            self._writable[bind.source] = files
+        return ""
 
     def _written(self, bind: BindMount) -> str:
         return printable(bind.relative_source) or self._project.display(bind.source)

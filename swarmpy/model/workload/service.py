@@ -12,7 +12,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, Mount, Se
 from swarmpy.model.states import UpdateState
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import is_kept_by_default, local_mounts, requires_its_node
-from swarmpy.model.storage.sent_directories import SentDirectory
+from swarmpy.model.storage.sent_directories import SentDirectory, with_sent_volumes
 from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.job import Run, ScheduleStatus
@@ -206,9 +206,19 @@ class Service(Model, frozen=True):
         return self.spec.at_most_one or self.has_remote_database
 
     @property
+    def has_added_volumes(self) -> bool:
+        return bool(self.image_volumes) or any(directory.is_held for directory in self.sent_directories)
+
+    def with_volumes(self, spec: ServiceSpec) -> ServiceSpec:
+        """Return a spec of this service with its image volumes, and with those of the sent directories that it holds."""
+        spec = with_image_volumes(spec, self.image_volumes, self.id)
+        task = with_sent_volumes(spec.task, self.stack, self.sent_directories) if self.sent_directories else spec.task
+        return spec if task is spec.task else replace(spec, task=task)
+
+    @property
     def effective_spec(self) -> ServiceSpec:
         """The spec plus the volumes for its image's `VOLUME` paths and the swarm's defaults. Never store this spec."""
-        spec = with_image_volumes(self.spec, self.image_volumes, self.id)
+        spec = self.with_volumes(self.spec)
         return with_safe_defaults(spec, has_clients=bool(self.kept_ports)) if self.has_safe_defaults else spec
 
     @property
@@ -217,14 +227,14 @@ class Service(Model, frozen=True):
 
         This is for clients that read a spec, edit it and send it back.
         """
-        return replace(self.effective_spec, task=self.spec.task) if self.image_volumes else self.effective_spec
+        return replace(self.effective_spec, task=self.spec.task) if self.has_added_volumes else self.effective_spec
 
     @property
     def update_policy(self) -> UpdateConfig:
         """The update settings that are in effect for the latest update."""
         if not self.has_safe_defaults:
             return self.spec.update
-        spec = with_image_volumes(self.spec, self.image_volumes)
+        spec = self.with_volumes(self.spec)
         return safe_update_policy(self.previous_spec, spec, has_clients=bool(self.kept_ports))
 
     @property
@@ -235,7 +245,7 @@ class Service(Model, frozen=True):
     @property
     def pauses_for_new_image(self) -> bool:
         """Whether a failed update to a new image pauses by default, because the image may have migrated the data."""
-        return self.has_safe_defaults and pauses_for_new_image(with_image_volumes(self.spec, self.image_volumes))
+        return self.has_safe_defaults and pauses_for_new_image(self.with_volumes(self.spec))
 
     @property
     def rollback_policy(self) -> UpdateConfig:
@@ -314,7 +324,7 @@ class Service(Model, frozen=True):
 
         `directories` has the bind mount sources that are known to be directories on a node's own disk.
         """
-        spec = with_image_volumes(self.spec, self.image_volumes, self.id)
+        spec = self.with_volumes(self.spec)
         is_default = is_kept_by_default(spec, mount, directories)
         is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
         return is_required and mount in local_mounts(spec.task)

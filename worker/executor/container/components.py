@@ -42,6 +42,7 @@ from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.protocols import ContainerOutputRetainer, TaskNetworking
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
+from swarmpy.worker.executor.container.sent_files import SentFiles
 from swarmpy.worker.executor.container.teardown import ContainerTeardown
 from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
 from swarmpy.worker.executor.container.volume_refills import VolumeRefiller
@@ -228,6 +229,8 @@ class ContainerSubsystem:
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
         self.file_keeper = ContainerFileKeeper(self.volumes, self.images, directories, clock)
         self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.file_keeper, directories, clock)
+        subpaths, running = self.volume_mounts.subpaths, self.client.tasks.list
+        self.sent_files = SentFiles(self.volume_catalog, subpaths, files, self.unsaved_files, directories, tasks, running, clock)
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,
@@ -235,6 +238,7 @@ class ContainerSubsystem:
             teardown=self._make_teardown(networks, files, directories, logs, outputs, cgroups),
             relief=relief,
             unsaved=self.unsaved_files,
+            sent=self.sent_files,
             image_volumes=ImageVolumes(
                 self.volume_catalog, self.rootfs, node, self.client.tasks.list, tasks, relief.layer
             ),

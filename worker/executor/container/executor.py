@@ -39,6 +39,7 @@ from swarmpy.worker.executor.container.image_volumes import ImageVolumes
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.probes import ExecProber, hold_probe_fifos, kill_exec_tree
 from swarmpy.worker.executor.container.protocols import ContainerdClient, ContainerOutputRetainer, ImageProvider
+from swarmpy.worker.executor.container.sent_files import SentFiles
 from swarmpy.worker.executor.container.start_errors import (
     BLOCKED_BY_ABORTED_START,
     is_aborted_start_error,
@@ -84,6 +85,7 @@ class ContainerExecutor:
         teardown: ContainerTeardown,
         relief: FullDiskRelief,
         unsaved: UnsavedFileTracker,
+        sent: SentFiles,
         image_volumes: ImageVolumes,
         refiller: VolumeRefiller,
         directories: TaskDirectories,
@@ -107,6 +109,7 @@ class ContainerExecutor:
         self._teardown = teardown
         self._relief = relief
         self._unsaved = unsaved
+        self._sent = sent
         self._image_volumes = image_volumes
         self._refiller = refiller
         self._directories = directories
@@ -195,6 +198,7 @@ class ContainerExecutor:
             attached = await self._preparer.attach(assignment, files, ports)
             _, _, host_files = attached
             mounts += await self._preparer.provide_archives(assignment, user, files.sent, (*mounts, *host_files))
+            mounts += self._sent.mounts(assignment)
             shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
             spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
             await run_disk_write(files.save_spec, spec)
@@ -277,6 +281,7 @@ class ContainerExecutor:
         root = self._roots.pop(task_id, None) or await self._images.mounts(task_id)
         await self._image_volumes.take_over(assignment, self._files(task_id))
         hidden_files = await self._refiller.refill(assignment, self._files(task_id), root)
+        hidden_files = "; ".join(filter(None, (await self._sent.attach(assignment), hidden_files)))
         async with self._start_semaphore.acquire():
             try:
                 pid = await self._client.tasks.create(
@@ -471,8 +476,10 @@ class ContainerExecutor:
         if self._logs.is_unfinished(assignment.id):
             self._reopen_log(assignment)
         with self._unsaved.announce_rescue(assignment):
+            await self._sent.take_copies(assignment)  # COMPAT(0.10.0)
             await self._teardown.release(assignment.id)
             await self._aborted_starts.ensure_rolled_back(assignment.id)
+            await self._sent.detach(assignment, will_return=assignment.id not in self._signalled)
             await self._image_volumes.carry_over(assignment, self._files(assignment.id))
             is_kept = await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):

@@ -17,6 +17,7 @@ from swarmpy.errors import invalid, precondition
 from swarmpy.linux.json_lines import is_listening
 from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, ContainerSpec, Mount
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.image_volumes import is_sent_volume
 from swarmpy.parsing import engine_paths
 from swarmpy.util import units
 from swarmpy.worker.assignments import Assignment
@@ -58,7 +59,7 @@ def volume_mounts(task: Assignment, image_volumes: Sequence[str], expand: Callab
     requested = [replace_fields(mount, target=expand(mount.target)) for mount in task.version.task.container.mounts]
     found = []
     for mount in with_image_volumes(requested, image_volumes):
-        if mount.type is not MountType.VOLUME:
+        if mount.type is not MountType.VOLUME or is_sent_volume(mount):  # see `sent_files.py`
             continue
         name, target = expand(mount.source), _normalize_path(mount.target)
         volume = Volume(

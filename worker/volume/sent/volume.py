@@ -41,7 +41,6 @@ from msgspec.structs import replace
 from swarmpy.model.storage.sent_directories import CURRENT_TREE
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify
-from swarmpy.util.files import sync_file_system
 from swarmpy.worker.volume.sent.manifest import Access, Archive, Manifest
 from swarmpy.worker.volume.sent.merge import (
     EMPTY_FILE,
@@ -54,7 +53,7 @@ from swarmpy.worker.volume.sent.merge import (
 )
 from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, synchronize
 from swarmpy.worker.volume.sent.tree import Tree
-from swarmpy.worker.volume.sent.written import WrittenFiles, clear_process_files, search
+from swarmpy.worker.volume.sent.written import WrittenFiles, clear_process_files, is_unchanged, search
 
 REPLACED_DIR: Final = "replaced"
 _STATE: Final = ".swarmpy"
@@ -196,7 +195,6 @@ class SentVolume:
             for path in own.data:
                 found.data = tuple(with_path(found.data, path))
             found.databases = sorted({*found.databases, *own.databases})
-            found.has_others |= own.has_others
             found.settled |= own.settled
         found.data = tuple(sorted(found.data))
         if found != self.written:
@@ -213,12 +211,24 @@ class SentVolume:
             private = changed_paths(self._manifests[self._current].files, self._manifests[number].files)
             self._synchronize(f"{_STATE}/{number}", private)
 
-    def flush(self) -> None:
-        """Write the files of the latest merges to disk, so that a power cut needs no recovery."""
-        if unflushed := [number for number, manifest in self._manifests.items() if manifest.replaced]:
-            sync_file_system(self._directory / "_data")
-            for number in unflushed:
-                self._save_manifest(number, replace(self._manifests[number], replaced={}, merged_in=""))
+    def unflushed(self) -> list[Manifest]:
+        """Return the manifests whose latest merge may not be on disk. A start does not wait for the disk."""
+        return [manifest for manifest in self._manifests.values() if manifest.replaced]
+
+    def mark_flushed(self, flushed: Collection[Manifest]) -> None:
+        """Record that the file system was synced after `unflushed` returned these manifests."""
+        for number, manifest in self._manifests.items():
+            if any(manifest is other for other in flushed):
+                self._save_manifest(number, replace(manifest, replaced={}, merged_in=""))
+
+    def has_only_project_files(self) -> bool:
+        """Load the volume, and return whether its removal would lose nothing."""
+        self.load()
+        with self._data() as data, self._tree(self._current) as tree:
+            has_more = data.entries("").keys() - {_STATE, CURRENT_TREE} or any(
+                self._directory.glob(f"{REPLACED_DIR}/*")
+            )
+            return not has_more and not self.is_forked and is_unchanged(tree, self._manifests[self._current].files)
 
     def retire_unused(self, live: Collection[str], keep: int = 0) -> None:
         """Merge the trees that have no running task into the current one, or into another that is in use."""
@@ -301,9 +311,9 @@ class SentVolume:
                 if not is_database and (not changes.is_changed(path) or changes.content(path) == EMPTY_FILE):
                     continue
                 is_free = not kept_changes.is_changed(path) and not kept_changes.is_in_changed_database(path)
-                if is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path):
-                    moved.add(path)
-                elif path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path)):
+                if (is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path)) or (
+                    path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path))
+                ):
                     moved.add(path)
                 elif tree.content(path, math.inf) != kept.content(path, math.inf):
                     lost.append(path)
@@ -328,7 +338,9 @@ class SentVolume:
         with self._data() as data:
             known = _decode(data, f"{_STATE}/rescued", list[tuple[str, int, int]])
             found = {path: status for path in paths if (status := tree.status(path)) and _is_worth(path, status)}
-            new = [key for path, status in found.items() if (key := (path, status.st_ino, status.st_mtime_ns)) not in known]
+            new = [
+                key for path, status in found.items() if (key := (path, status.st_ino, status.st_mtime_ns)) not in known
+            ]
             if not new:
                 return
             (directory := self._directory / REPLACED_DIR / f"{time.time_ns():x}").mkdir(parents=True, mode=0o700)

@@ -18,7 +18,7 @@ import msgspec
 from swarmpy.model.storage.engines import is_disposable_directory
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify, is_process_file
-from swarmpy.worker.volume.sent.merge import Version
+from swarmpy.worker.volume.sent.merge import EMPTY_FILE, Version
 from swarmpy.worker.volume.sent.tree import Tree
 
 MAX_ENTRIES: Final = 100_000
@@ -32,13 +32,11 @@ class WrittenFiles(msgspec.Struct):
 
     Attributes:
         data: a summary of the files that hold a replica to its node, as absolute paths in the tree.
-        has_others: tasks have written files that are kept but hold nothing, such as keys and logs.
         settled: identifies each file that is known not to be data, with its modification time.
     """
 
     data: tuple[str, ...] = ()
     databases: list[str] = []
-    has_others: bool = False
     settled: set[int] = set()
 
 
@@ -50,13 +48,9 @@ def search(tree: Tree, project: Version, starts: Collection[StartPeriod], known:
         known: the last result. It remembers the files of earlier starts, since linking a file changes its ctime.
     """
     found = WrittenFiles()
-
-    def enters(directory: str) -> bool:
-        is_skipped = is_disposable_directory(f"/project/{directory}/")
-        found.has_others |= is_skipped
-        return not is_skipped
-
-    for number, path in enumerate(tree.files_below("", enters)):
+    for number, path in enumerate(
+        tree.files_below("", lambda below: not is_disposable_directory(f"/project/{below}/"))
+    ):
         if number == MAX_ENTRIES:
             found.data = found.data or (f"/{path.partition('/')[0]}/",)
             found.settled |= set(itertools.islice(known.settled, MAX_ENTRIES))
@@ -64,25 +58,31 @@ def search(tree: Tree, project: Version, starts: Collection[StartPeriod], known:
         status, file = tree.status(path), project.get(path)
         if status is None or (file is not None and status.st_mtime_ns == file.modified_at * 10**9):
             continue
-        key = int.from_bytes(hashlib.blake2b(b"%b %d" % (os.fsencode(path), status.st_mtime_ns), digest_size=8).digest())
+        key = int.from_bytes(
+            hashlib.blake2b(b"%b %d" % (os.fsencode(path), status.st_mtime_ns), digest_size=8).digest()
+        )
         if key in known.settled or (file is not None and tree.content(path) == file.content):
             found.settled.add(key)
-            found.has_others |= file is None or key in known.settled and tree.content(path) != file.content
             continue
         is_sqlite = status.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and tree.is_database(path)
         kind = classify(f"/project/{path}", status.st_mode, status.st_size, is_sqlite=is_sqlite)
-        # An entrypoint that changes the owner of earlier data changes only its ctime.
-        changed_ns = min(status.st_ctime_ns, status.st_mtime_ns) if known.data else status.st_ctime_ns
-        is_from_start = any(start.covers(changed_ns) for start in starts)
         if not status.st_size or kind not in (FileKind.DATABASE, FileKind.OTHER):
-            found.has_others = True
-        elif kind is FileKind.OTHER and is_from_start:
-            found.has_others = True
+            continue
+        # An entrypoint that unpacks files keeps their mtime. One that changes the owner of earlier data keeps its too.
+        times = (status.st_mtime_ns,) if known.data else (status.st_mtime_ns, status.st_ctime_ns)
+        if kind is FileKind.OTHER and any(start.covers(time_ns) for start in starts for time_ns in times):
             found.settled.add(key)
         else:
             found.data = tuple(with_path(found.data, f"/{path}"))
             found.databases += [path] if kind is FileKind.DATABASE and len(found.databases) < _MAX_DATABASES else []
     return found
+
+
+def is_unchanged(tree: Tree, project: Version) -> bool:
+    """Return whether a tree has just the project's files, apart from empty ones such as mount points."""
+    added = (path for path in tree.files_below("") if path not in project)
+    is_intact = all(tree.content(path) == file.content for path, file in project.items())
+    return is_intact and all(tree.content(path, 0) in (None, EMPTY_FILE) for path in added)
 
 
 def clear_process_files(tree: Tree, location: str, project: Version, *, keeps_live_sockets: bool) -> None:
