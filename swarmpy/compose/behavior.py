@@ -85,9 +85,10 @@ def describe_service(
 
 def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
     spec = service.effective_spec
-    kept = sorted({normalize_path(mount.target) for mount in _lasting_mounts(spec)})
+    kept = sorted(
+        {normalize_path(mount.target) for mount in _lasting_mounts(spec)}.union(writable_archives(spec.task.container))
+    )
     lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task) if not is_system_path(mount.source)}
-    lost.update(writable_archives(spec.task.container))
     unknown = [_UNKNOWN_VOLUMES] if declared is None else []
     if can_keep_volumes(service.spec):
         kept, unknown = kept + unknown, []

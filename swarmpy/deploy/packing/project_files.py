@@ -21,7 +21,7 @@ _DEVELOPER_FILES: Final = (".DS_Store", ".idea", ".vscode", ".venv", "venv", ".t
 
 
 class MutableDataError(SwarmError):
-    """A writable bind mount may be meant to store data, which an uploaded copy would not keep.
+    """A writable bind mount has data rather than a part of the project, so it belongs in a volume.
 
     The message says why the mount looks like data.
     """
@@ -123,8 +123,9 @@ class Project:
                 sizes[file.top] += file.size_bytes
             raise _limit_error(f"{human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_BYTES)}", sizes, tracked)
         entries = [_read_entry(*self._checked(file, source)) for file in found]
-        remarks = [] if source.read_only else _check_for_data(entries)
-        remarks += (
+        if not source.read_only:
+            _check_for_data(entries)
+        remarks = list(
             f"has the link {printable(os.fsdecode(entry.path))}, which points outside the mount: mount its target too"
             for entry in entries
             if _leaves_mount(entry)
@@ -253,11 +254,10 @@ def _read_entry(found: _Found, link_target: str) -> TreeEntry:
         return TreeEntry(name, stat.S_IFREG | permissions, file.read(MAX_BYTES + 1))
 
 
-def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
-    """Check a writable directory for files that the service would change, and return a warning if it has some.
+def _check_for_data(entries: Sequence[TreeEntry]) -> None:
+    """Raise MutableDataError if a writable directory looks like a data directory.
 
-    Raise MutableDataError if it looks like a data directory: it has only such files, only placeholders and READMEs, or
-    a file in `SERVER_MARKERS`.
+    It then has only files that the service changes, only placeholders and READMEs, or a file in `SERVER_MARKERS`.
     """
     files = {os.fsdecode(entry.path): entry.data for entry in entries if not stat.S_ISDIR(entry.mode)}
     names = {path: PurePath(path).name for path in files}
@@ -268,9 +268,6 @@ def _check_for_data(entries: Sequence[TreeEntry]) -> list[str]:
     data = [path for path in content if is_changing_file(names[path], files[path])]
     if len(data) == len(content) or any(path in SERVER_MARKERS for path in data):
         raise MutableDataError(f"is a directory of files that the service changes, such as {printable(data[0])}")
-    if not data:
-        return []
-    return [f"has {printable(data[0])}, whose changes will not last: if the service changes it, move it to a volume"]
 
 
 def _leaves_mount(entry: TreeEntry) -> bool:

@@ -210,7 +210,7 @@ class Service(Model, frozen=True):
         return bool(self.image_volumes) or any(directory.is_held for directory in self.sent_directories)
 
     def with_volumes(self, spec: ServiceSpec) -> ServiceSpec:
-        """Return a spec of this service with its image volumes, and with those of the sent directories that it holds."""
+        """Return a spec of this service with its image volumes, and those of the sent directories that it holds."""
         spec = with_image_volumes(spec, self.image_volumes, self.id)
         task = with_sent_volumes(spec.task, self.stack, self.sent_directories) if self.sent_directories else spec.task
         return spec if task is spec.task else replace(spec, task=task)

@@ -10,16 +10,17 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
+import math
 import os
 import posixpath
 import stat
 import struct
-from collections.abc import Container
+from collections.abc import Collection, Container, Iterator
 from typing import BinaryIO, Final
 
 from swarmpy.model.storage.engines import SQLITE_HEADER
 from swarmpy.model.storage.written_files import is_process_file
-from swarmpy.worker.volume.sent.merge import database_of
+from swarmpy.worker.volume.sent.merge import EMPTY_FILE, TaskChanges, Version, changed_paths, database_of
 from swarmpy.worker.volume.sent.tree import Tree
 
 _MISSING: Final = 0
@@ -111,6 +112,47 @@ def _is_shareable(source: Tree, target: Tree, path: str, status: os.stat_result)
 def _inode(tree: Tree, path: str) -> int:
     status = tree.status(path)
     return _MISSING if status is None else status.st_ino
+
+
+def plan_retirement(
+    tree: Tree, project: Version, kept: Tree, kept_project: Version, mounted: Collection[str]
+) -> tuple[list[str], list[str]]:
+    """Return the tasks' changes that only `tree` has after its last pass: those to move to `kept`, and those to rescue.
+
+    Args:
+        mounted: the paths of `kept` that running tasks mount. A single file there cannot be replaced.
+    """
+    changes, kept_changes = TaskChanges(project, tree), TaskChanges(kept_project, kept)
+    private, moved, lost = changed_paths(project, kept_project), [], []
+    for path in sorted(_differences(tree, kept)):
+        is_database = changes.is_in_changed_database(path)
+        if not is_database and (not changes.is_changed(path) or changes.content(path) == EMPTY_FILE):
+            continue
+        is_free = not kept_changes.is_changed(path) and not kept_changes.is_in_changed_database(path)
+        may_replace = is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path)
+        if may_replace or (path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path))):
+            moved.append(path)
+        elif tree.content(path, math.inf) != kept.content(path, math.inf):
+            lost.append(path)
+    return moved, lost
+
+
+def _differences(tree: Tree, other: Tree) -> Iterator[str]:
+    return (path for path in tree.files_below("") if not _is_same(tree, other, path))
+
+
+def _is_same(tree: Tree, other: Tree, path: str) -> bool:
+    own, others = tree.status(path), other.status(path)
+    return own is not None and others is not None and own.st_ino == others.st_ino
+
+
+def _fits(tree: Tree, path: str) -> bool:
+    """Return whether a file can be linked at a path: no directory is there, and no file is in a parent's place."""
+    if (status := tree.status(path)) is not None:
+        return not stat.S_ISDIR(status.st_mode)
+    while (path := posixpath.dirname(path)) and (status := tree.status(path)) is None:
+        pass
+    return status is None or stat.S_ISDIR(status.st_mode)
 
 
 def hold_write_ahead_log(tree: Tree, path: str) -> BinaryIO | None:

@@ -23,14 +23,11 @@ moves and backups carry it along. Users can replace `_data`, so none of it is tr
 
 from __future__ import annotations
 
-import contextlib
 import json
-import math
 import os
-import posixpath
 import stat
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable
 from pathlib import Path
 from typing import BinaryIO, Final, TypeVar
 
@@ -41,17 +38,14 @@ from msgspec.structs import replace
 from swarmpy.model.storage.sent_directories import CURRENT_TREE
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify
-from swarmpy.worker.volume.sent.manifest import Access, Archive, Manifest
+from swarmpy.worker.volume.sent.manifest import Archive, Manifest
 from swarmpy.worker.volume.sent.merge import (
-    EMPTY_FILE,
-    ProjectFile,
-    TaskChanges,
     changed_paths,
-    database_of,
     plan_merge,
     sidecars,
 )
-from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, synchronize
+from swarmpy.worker.volume.sent.project_files import grant_access, set_time, write_file
+from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, plan_retirement, synchronize
 from swarmpy.worker.volume.sent.tree import Tree
 from swarmpy.worker.volume.sent.written import WrittenFiles, clear_process_files, is_unchanged, search
 
@@ -90,6 +84,7 @@ class SentVolume:
         self._users: dict[int, list[User]] = {}
         self._current = 0
         self._held_logs: dict[str, BinaryIO] = {}
+        self._set_aside_last: set[tuple[str, int, int]] = set()
         self.written = WrittenFiles()
 
     @property
@@ -287,45 +282,32 @@ class SentVolume:
             for path in plan.removed:
                 tree.remove(path)
             for path in plan.written:
-                _write(tree, path, merged.files[path], archive)
+                write_file(tree, path, merged.files[path], archive)
             is_shared = any(user.task_id in live for users in self._users.values() for user in users)
             is_new_user = archive.name not in old.layers or access not in old.layers[archive.name].prepared_for
             for path in archive.entries.keys() - plan.written:
-                _set_time(tree, path, old.files.get(path), merged.files[path])
+                set_time(tree, path, old.files.get(path), merged.files[path])
                 if is_new_user:
-                    _grant_access(tree, path, access, is_shared=is_shared)
+                    grant_access(tree, path, access, is_shared=is_shared)
         self._save_manifest(number, replace(merged, merged_in=self._boot_id))
 
     def _retire(self, number: int, live: Collection[str]) -> None:
         """Delete a tree, after its tasks' changes have reached the current tree or have been set aside."""
         project, kept_project = self._manifests[number].files, self._manifests[self._current].files
-        private = changed_paths(project, kept_project)
         for _ in range(2):  # a file that has replaced a directory takes two passes
-            self._synchronize(f"{_STATE}/{number}", private)
+            self._synchronize(f"{_STATE}/{number}", changed_paths(project, kept_project))
         mounted = {user.location for user in self._users[self._current] if user.task_id in live}
         with self._tree(number) as tree, self._tree(self._current) as kept:
-            changes, kept_changes = TaskChanges(project, tree), TaskChanges(kept_project, kept)
-            lost, moved = [], set[str]()
-            for path in _differences(tree, kept):
-                is_database = changes.is_in_changed_database(path)
-                if not is_database and (not changes.is_changed(path) or changes.content(path) == EMPTY_FILE):
-                    continue
-                is_free = not kept_changes.is_changed(path) and not kept_changes.is_in_changed_database(path)
-                if (is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path)) or (
-                    path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path))
-                ):
-                    moved.add(path)
-                elif tree.content(path, math.inf) != kept.content(path, math.inf):
-                    lost.append(path)
+            moved, lost = plan_retirement(tree, project, kept, kept_project, mounted)
             self._set_aside(tree, lost)
             # A running task may still have the project's database open, and write to it.
             self._set_aside(kept, [path for path in moved if mounted and kept.status(path) and kept.is_database(path)])
-            for path in sorted(moved):
+            for path in moved:
                 for sidecar in sidecars(path) if tree.is_database(path) else ():
                     kept.remove(sidecar)
                 kept.link(tree, path)
             for path, file in kept_project.items():
-                _set_time(kept, path, project.get(path), file)
+                set_time(kept, path, project.get(path), file)
         with self._data() as data:
             data.rename(f"{_STATE}/{number}", _SCRATCH)
             del self._manifests[number], self._users[number]
@@ -334,20 +316,15 @@ class SentVolume:
             self.close()
 
     def _set_aside(self, tree: Tree, paths: Iterable[str]) -> None:
-        """Link files into a new directory below `replaced/`, apart from logs, caches and files that were before."""
-        with self._data() as data:
-            known = _decode(data, f"{_STATE}/rescued", list[tuple[str, int, int]])
-            found = {path: status for path in paths if (status := tree.status(path)) and _is_worth(path, status)}
-            new = [
-                key for path, status in found.items() if (key := (path, status.st_ino, status.st_mtime_ns)) not in known
-            ]
-            if not new:
-                return
+        """Link files into a new directory below `replaced/`, apart from logs, caches and those of the last call."""
+        statuses = ((path, tree.status(path)) for path in paths)
+        found = {(path, at.st_ino, at.st_mtime_ns) for path, at in statuses if at and _is_worth_rescuing(path, at)}
+        if new := sorted(found - self._set_aside_last):
             (directory := self._directory / REPLACED_DIR / f"{time.time_ns():x}").mkdir(parents=True, mode=0o700)
             with Tree(directory) as replaced:
                 for path, _, _ in new:
                     replaced.link_or_copy(tree, path)
-            data.save(f"{_STATE}/rescued", _encode(new))
+            self._set_aside_last = found
 
     def _synchronize(self, directory: str, private: Collection[str]) -> None:
         with self._data() as data:
@@ -398,67 +375,7 @@ class SentVolume:
             data.save(f"{_STATE}/{number}/users", _encode(self._users[number]))
 
 
-def _write(tree: Tree, path: str, file: ProjectFile, archive: Archive) -> None:
-    """Put a file of the project in place of whatever is at its path."""
-    access = archive.access
-    owner = (access.uid, access.gid) if access.directory_mode or not file.mode & stat.S_IROTH else None
-    if stat.S_ISDIR(file.mode):
-        tree.remove(path)
-        tree.make_directory(path, access.directory_mode or 0o755, owner)
-        return
-    data = archive.entries[path].data
-    try:
-        tree.create(path, file.mode, data, owner, file.modified_at)
-    except FileExistsError:
-        tree.remove(path, recursive=True)
-        tree.create(path, file.mode, data, owner, file.modified_at)
-
-
-def _set_time(tree: Tree, path: str, before: ProjectFile | None, file: ProjectFile) -> None:
-    """Give a file that no task has changed the modification time of the tree's version."""
-    if before is None or before.modified_at == file.modified_at or not stat.S_ISREG(file.mode):
-        return
-    status = tree.status(path)
-    if status is not None and before.digest == file.digest and status.st_mtime_ns == before.modified_at * 10**9:
-        tree.set_time(path, file.modified_at)
-
-
-def _grant_access(tree: Tree, path: str, access: Access, *, is_shared: bool) -> None:
-    """Let a new user of the tree read a project's file, and write it if the user's mount is writable."""
-    with contextlib.suppress(FileNotFoundError, NotADirectoryError), tree.pinned(path) as (pinned, status):
-        mode, is_directory = stat.S_IMODE(status.st_mode), stat.S_ISDIR(status.st_mode)
-        if not is_directory and not stat.S_ISREG(status.st_mode):
-            return
-        if is_directory:
-            mode |= access.directory_mode
-        needs_more = access.uid not in (0, status.st_uid) and (access.directory_mode or not mode & stat.S_IROTH)
-        if needs_more and status.st_uid and is_shared:  # the owner may still be running
-            mode |= (mode >> 6 & (0o7 if access.directory_mode else 0o5)) * 0o11
-        elif needs_more:
-            os.chown(pinned, access.uid, access.gid)
-        if mode != stat.S_IMODE(status.st_mode):
-            pinned.chmod(mode)
-
-
-def _differences(tree: Tree, other: Tree) -> Iterator[str]:
-    return (path for path in tree.files_below("") if not _is_same(tree, other, path))
-
-
-def _is_same(tree: Tree, other: Tree, path: str) -> bool:
-    own, others = tree.status(path), other.status(path)
-    return own is not None and others is not None and own.st_ino == others.st_ino
-
-
-def _fits(tree: Tree, path: str) -> bool:
-    """Return whether a file can be linked at a path: no directory is there, and no file is in a parent's place."""
-    if (status := tree.status(path)) is not None:
-        return not stat.S_ISDIR(status.st_mode)
-    while (path := posixpath.dirname(path)) and (status := tree.status(path)) is None:
-        pass
-    return status is None or stat.S_ISDIR(status.st_mode)
-
-
-def _is_worth(path: str, status: os.stat_result) -> bool:
+def _is_worth_rescuing(path: str, status: os.stat_result) -> bool:
     kind = classify(f"/project/{path}", status.st_mode, status.st_size)
     is_file = stat.S_ISREG(status.st_mode) or stat.S_ISLNK(status.st_mode)
     return is_file and kind in (FileKind.DATABASE, FileKind.OTHER)

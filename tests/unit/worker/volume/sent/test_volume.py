@@ -1,0 +1,254 @@
+import os
+import shutil
+import socket
+import sqlite3
+import subprocess
+import sys
+import time
+
+import pytest
+
+from swarmpy.model.storage.written_files import StartPeriod
+from swarmpy.worker.volume.sent.manifest import Archive
+from swarmpy.worker.volume.sent.tree import Tree
+from tests.support.sent_volume import SentNode, archive, read_files
+
+V1 = {"index.html": "one", "app.cfg": "default", "old.html": "old"}
+V2 = {"index.html": "two", "app.cfg": "default", "new.html": "new"}
+
+
+@pytest.fixture
+def node(tmp_path):
+    found = SentNode(tmp_path / "volume")
+    yield found
+    found.power_off()
+
+
+def test_uploads_settings_and_deletions_outlast_deploys_and_rollbacks(node):
+    site = node.start("a", V1 | {"install.php": "x"})
+    (site / "photo.jpg").write_text("photo")
+    (site / "app.cfg").write_text("saved")
+    (site / "install.php").unlink()
+    previous = "a"
+    for task, version in (("b", V1), ("c", V2), ("d", V1)):
+        node.stop(previous)
+        site, previous = node.start(task, version | {"install.php": "x"}), task
+        assert read_files(site) == version | {"photo.jpg": "photo", "app.cfg": "saved"}
+    assert node.rescued() == []
+
+
+@pytest.mark.parametrize("stops_first", [True, False])
+def test_the_project_wins_a_conflict_except_for_a_database(node, stops_first):
+    site = node.start("a", V1 | {"app.db": "seed", "gone.db": "seed", "lookup.db": "1"})
+    for name in ("index.html", "app.db", "gone.db"):
+        (site / name).write_text("changed")
+    if stops_first:
+        node.stop("a")
+    site = node.start("b", V2 | {"app.db": "new seed", "lookup.db": "2"})
+    if not stops_first:
+        node.stop("a")
+    assert read_files(site) == V2 | {"app.db": "changed", "gone.db": "changed", "lookup.db": "2"}
+    assert node.rescued() == [("site/index.html", "changed")]
+
+
+def test_a_database_whose_changes_are_all_in_its_journal_is_kept(node):
+    (node.start("a", {"app.db": "seed"}) / "app.db-wal").write_text("rows")
+    node.stop("a")
+    assert read_files(node.start("b", {"app.db": "new seed"})) == {"app.db": "seed", "app.db-wal": "rows"}
+
+
+@pytest.mark.parametrize(("stopped", "version"), [("old", V2), ("canary", V1)])
+def test_versions_side_by_side_share_writes_but_not_the_project(node, stopped, version):
+    old, canary = node.start("old", V1), node.start("canary", V2, modified_at=2000)
+    (old / "app.cfg").write_text("saved")
+    assert (canary / "app.cfg").read_text() == "saved"
+    (old / "uploads").mkdir()
+    (old / "uploads/a").write_text("a")
+    (canary / "b").write_text("b")
+    node.volume.synchronize()
+    written = {"app.cfg": "saved", "uploads/a": "a", "b": "b"}
+    assert (read_files(old), read_files(canary)) == (V1 | written, V2 | written)
+
+    (node.mount(stopped) / "last").write_text("last")
+    node.stop(stopped)
+    assert not node.volume.is_forked and node.rescued() == []
+    assert read_files(node.directory / "_data/files/site") == version | written | {"last": "last"}
+
+
+def test_a_database_that_the_old_task_changes_late_replaces_the_new_seed(node):
+    old, new = node.start("old", {"app.db": "seed"}), node.start("new", {"app.db": "new seed"})
+    (old / "app.db").write_text("rows")
+    node.stop("old")
+    assert read_files(new) == {"app.db": "rows"}
+
+
+def test_versions_side_by_side_use_one_write_ahead_log(node):
+    def run(site, statement):  # in another process, since POSIX locks belong to a process
+        script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.executescript(sys.argv[2]); c.close()"
+        subprocess.run([sys.executable, "-c", script, (site / "app.db").resolve(), statement], check=True)
+
+    old = node.start("old", V1)
+    run(old, "pragma journal_mode=wal; create table t(x)")
+    new = node.start("new", V2)
+    for site in (old, new, old):
+        run(site, "insert into t values (1)")
+        assert (old / "app.db-wal").samefile(new / "app.db-wal")
+    node.stop("old")
+    connection = sqlite3.connect((new / "app.db").resolve())
+    assert connection.execute("select count(*) from t").fetchall() == [(3,)]
+    connection.close()
+
+
+def test_a_reader_of_a_subdirectory_sees_writes_at_once_and_keeps_its_own_files(node):
+    reader = {"name": "public", "location": "site/public", "service": "nginx", "writable": False}
+    public = node.start("nginx", {"style.css": "1", "built.js": "untracked"}, **reader)
+    site = node.start("php", {"public/style.css": "1", "code.php": "1"})
+    (site / "public/photo").write_text("photo")
+    node.stop("php")
+    site = node.start("php2", {"public/style.css": "1", "code.php": "2"})
+    (site / "public/second").write_text("second")
+    assert read_files(public) == {"style.css": "1", "built.js": "untracked", "photo": "photo", "second": "second"}
+    assert not node.volume.is_forked
+
+
+def test_a_single_file_keeps_its_changes(node):
+    node.start("a", {"": "default"}).write_text("saved")
+    assert node.start("b", {"": "default"}).read_text() == "saved"
+    assert node.start("c", {"": "edited"}).read_text() == "edited"
+    assert node.mount("a").read_text() == "saved" and node.rescued() == [("site", "saved")]
+
+
+def test_files_have_the_time_of_their_version_on_every_node(node, tmp_path):
+    node.start("a", V1)
+    node.stop("a")
+    fresh = SentNode(tmp_path / "other")
+    sites = [one.start("b", V2, modified_at=2000) for one in (node, fresh)]
+    assert {(site / name).stat().st_mtime for site in sites for name in V2} == {2000}
+    fresh.power_off()
+
+
+def test_only_files_written_after_a_start_and_databases_are_data(node):
+    node.starts["a"] = StartPeriod(1)
+    site = node.start("a", V1)
+    (site / "logs").mkdir()
+    (site / "key.pem").write_text("key")
+    node.volume.refresh()
+    node.starts["a"] = StartPeriod(1, 2)
+    for name in ("logs/today", "error.log", "app.pid"):
+        (site / name).write_text("x")
+    os.utime(site / "index.html")
+    node.start("b", V2)
+    node.stop("a")
+    node.load()
+    node.volume.refresh()
+    assert node.volume.written.data == ()
+
+    (node.mount("b") / "photo.jpg").write_text("x")
+    node.volume.refresh()
+    node.starts["b"] = StartPeriod(time.time_ns())
+    (node.mount("b") / "app.db").write_text("x")
+    node.volume.refresh()
+    assert node.volume.written.data == ("/site/app.db", "/site/photo.jpg")
+
+
+def test_a_start_clears_pid_files_and_dead_sockets(node):
+    site = node.start("a", V1 | {"tracked.pid": "1"}, service="php")
+    (site / "tmp").mkdir()
+    (site / "tmp/server.pid").write_text("1")
+    with socket.socket(socket.AF_UNIX) as listening, socket.socket(socket.AF_UNIX) as dead:
+        listening.bind(str(site / "live.sock"))
+        listening.listen()
+        dead.bind(str(site / "dead.sock"))
+        node.start("b", V1 | {"tracked.pid": "1"})
+    assert {path.name for path in site.rglob("*")} - V1.keys() == {"tmp", "live.sock", "tracked.pid"}
+
+
+def test_a_moved_volume_still_tells_changes_from_the_project(node, tmp_path):
+    (node.start("a", V1) / "app.cfg").write_text("saved")
+    shutil.copytree(node.directory / "_data", tmp_path / "other/_data", copy_function=shutil.copy)
+    other = SentNode(tmp_path / "other")
+    assert read_files(other.start("b", V2)) == V2 | {"app.cfg": "saved"} and other.rescued() == []
+    other.power_off()
+
+
+def test_files_that_a_power_cut_has_emptied_are_written_again(node):
+    (node.start("a", V1) / "index.html").write_text("")
+    node.power_off()
+    node.load("second")
+    assert read_files(node.start("b", V1)) == V1
+
+
+def test_an_interrupted_merge_does_not_pass_for_a_change(node, monkeypatch):
+    node.start("a", V1)
+    node.stop("a")
+    node.volume.mark_flushed(node.volume.unflushed())
+    with monkeypatch.context() as patch, pytest.raises(OSError, match="full"):
+        create = Tree.create
+
+        def fail(tree, path, *args):
+            if path == "site/new.html":
+                raise OSError("the disk is full")
+            create(tree, path, *args)
+
+        patch.setattr(Tree, "create", fail)
+        node.start("b", V2)
+    node.load()
+    assert read_files(node.start("c", V1)) == V1 and node.rescued() == []
+
+
+def test_a_link_that_a_task_puts_in_place_of_a_directory_is_not_followed(node, tmp_path):
+    (outside := tmp_path / "outside").mkdir()
+    site = node.start("a", {"conf/a": "1"})
+    shutil.rmtree(site / "conf")
+    (site / "conf").symlink_to(outside)
+    node.stop("a")
+    assert read_files(node.start("b", {"conf/a": "2"})) == {"conf/a": "2"}
+    assert list(outside.iterdir()) == []
+
+
+def test_names_that_are_not_utf8_and_damaged_records_do_not_stop_a_start(node):
+    odd = os.fsdecode(b"\xff.html")
+    node.start("a", {odd: "1"})
+    node.power_off()
+    node.load()
+    assert read_files(node.start("b", {odd: "2"})) == {odd: "2"}
+    node.power_off()
+    (node.directory / "_data/.swarmpy/1/manifest").write_text("{")
+    node.load()
+    assert read_files(node.start("c", {odd: "2"})) == {odd: "2"}
+
+
+def test_imported_files_are_moved_to_where_tasks_see_them(tmp_path):
+    (tmp_path / "_data").mkdir()
+    (tmp_path / "_data/photo").write_text("photo")
+    node = SentNode(tmp_path)
+    assert read_files(node.start("a", V1)) == V1 | {"photo": "photo"}
+    node.power_off()
+
+
+def test_the_private_copies_of_tasks_from_before_the_upgrade_are_merged(node, tmp_path):
+    for task, written in (("a", {"first": "1"}), ("b", {"second": "2", "app.cfg": "saved"})):
+        (copy := tmp_path / task).mkdir()
+        for name, text in (V1 | written).items():
+            (copy / name).write_text(text)
+        node.live[task] = os.open(copy, os.O_PATH)
+        node.volume.adopt(task, archive(V1), lambda tree, path, copy=copy: tree.move_in(copy, path))
+    node.stop("b")
+    site = node.start("c", V2)
+    node.stop("a")
+    assert read_files(site) == V2 | {"first": "1", "second": "2", "app.cfg": "saved"}
+
+
+def test_a_restart_does_not_read_the_archive(node):
+    node.start("a", V1)
+    known = archive(V1)
+    unread = Archive(known.name, known.version, known.service, "site", known.modified_at, known.access, pytest.fail)
+    assert node.volume.attach("b", unread, {"b"}) == "files/site"
+
+
+def test_only_a_volume_without_changes_may_be_removed(node):
+    site = node.start("a", V1)
+    (site / "mount-point").touch()
+    assert node.volume.has_only_project_files()
+    (site / "old.html").unlink()
+    assert not node.volume.has_only_project_files()
