@@ -125,11 +125,11 @@ class Project:
         entries = [_read_entry(*self._checked(file, source)) for file in found]
         if not source.read_only:
             _check_for_data(entries)
-        remarks = list(
+        remarks = [
             f"has the link {printable(os.fsdecode(entry.path))}, which points outside the mount: mount its target too"
             for entry in entries
             if _leaves_mount(entry)
-        )
+        ]
         if tracked is None:
             return SourceFiles(entries, remarks=remarks)
         remarks += (
