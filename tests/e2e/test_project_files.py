@@ -2,24 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import os
 import random
 import re
-import shlex
-import subprocess
 import tarfile
 
 import pytest
 import pytest_asyncio
 
-from scripts.cluster.command_line import reject_stack_traces
-from scripts.cluster.node import PROGRAM
 from scripts.cluster.polling import until
 from tests.support.builders import commit_all
-from tests.support.images import busybox_image, write_layout_tar
-from tests.support.overlay_swarm import OverlaySwarm, load_images
+from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
 from tests.support.projects import write_files
 
 pytestmark = [
@@ -29,9 +22,6 @@ pytestmark = [
     pytest.mark.needs("containers", "ip", "nft"),
 ]
 
-USER_PORT = 2376
-IMAGE = "localhost:1/box:1"
-DEPLOY = "stack deploy --resolve-image never -c"
 COMPOSE = f"""
 services:
   web:
@@ -65,32 +55,8 @@ FILES = {
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def swarm():
-    async with OverlaySwarm(2) as running:
-        write_layout_tar(running.root / "box.tar", {IMAGE: busybox_image()})
-        for node in running.nodes:
-            await load_images(node, running.root / "box.tar")
-        await running.manager.cli("swarm", "update", f"--user-port={USER_PORT}")
-        await until(lambda: USER_PORT in running.manager.listening_ports(), what="the user port is open")
+    async with swarm_with_user_port(2) as running:
         yield running
-
-
-async def laptop(swarm, tmp_path, *role):
-    """Return a function that runs a command where `tmp_path / "files"` is at a path that the nodes do not have."""
-    token = await swarm.manager.cli("token", "create", *role, f"dev-{tmp_path.name[-8:]}")
-    environ = {**os.environ, "SWARMPY_HOST": swarm.manager.address, "SWARMPY_TOKEN": token.out.strip()}
-    (tmp_path / "laptop").mkdir()
-    script = "mount -t tmpfs none laptop && mkdir laptop/shop && mount --bind files laptop/shop && cd laptop/shop"
-
-    async def run(line, status=0):
-        words = (*swarm.manager.location.nsenter, "unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "-")
-        command = (*words, str(PROGRAM), *shlex.split(line))
-        options = {"cwd": tmp_path, "env": environ, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
-        done = await asyncio.to_thread(subprocess.run, command, text=True, timeout=60, check=False, **options)
-        reject_stack_traces(done.stdout)
-        assert done.returncode == status, done.stdout
-        return done.stdout
-
-    return run
 
 
 async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
@@ -127,7 +93,7 @@ async def test_files_are_sent_updated_rolled_back_and_removed(swarm, tmp_path):
 
 
 async def test_data_outside_volumes_is_reported_and_kept_until_it_is_acknowledged(swarm, tmp_path):
-    script = "mkdir -p /srv logs; hostname >/srv/a.db; echo x >logs/x; echo secret >passwords; exec sleep 1000"
+    script = "mkdir -p /srv logs; hostname >/srv/a.db; echo x >logs/x; exec sleep 1000"
     service = {"image": IMAGE, "network_mode": "none", "stop_signal": "SIGKILL", "command": ["sh", "-c", script]}
     service |= {"working_dir": "/app", "volumes": [".:/app"], "deploy": {"update_config": {"monitor": "1ms"}}}
     commit_all(write_files(tmp_path / "files", {"compose.yaml": json.dumps({"services": {"app": service}})}))
@@ -151,7 +117,7 @@ async def test_data_outside_volumes_is_reported_and_kept_until_it_is_acknowledge
     (task,) = await swarm.running("notes_app", 1)
     hostname = swarm.run_in(task, "cat", "/etc/hostname").stdout
     copies = [tmp_path / "files" / name for name in await save("service cp")]
-    assert [one.read_text() for one in copies] == [hostname, "secret\n"]
+    assert [(one / "a.db").read_text() for one in copies] == [hostname]
     assert [database.path for database in await swarm.client.services.unsaved_databases("notes")] == ["/srv/a.db"]
 
     await run("stack rm notes")
@@ -159,7 +125,7 @@ async def test_data_outside_volumes_is_reported_and_kept_until_it_is_acknowledge
     (volume,) = await save("volume export")
     with tarfile.open(tmp_path / "files" / f"{volume}.tar") as archive:
         saved = {one.name: archive.extractfile(one).read().decode() for one in archive if one.isfile()}
-    assert saved == {"./srv/a.db": hostname, "./app/passwords": "secret\n"}
+    assert saved == {"./a.db": hostname}
 
     assert "/srv/a.db is no longer reported" in await run("service acknowledge notes_app")
     assert await issues() == []

@@ -1,0 +1,173 @@
+"""What tasks write in a sent directory outlasts crashes, reboots, deploys, rollbacks and drains on real nodes."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import tarfile
+
+import pytest
+import pytest_asyncio
+
+from scripts.cluster.polling import until
+from tests.support.builders import commit_all
+from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
+from tests.support.projects import write_files
+
+pytestmark = [
+    pytest.mark.e2e,
+    pytest.mark.slow,
+    pytest.mark.asyncio(loop_scope="module"),
+    pytest.mark.needs("containers", "ip", "nft"),
+]
+
+FAST = {"monitor": "1ms", "parallelism": 0}
+SERVICE = {
+    "image": IMAGE,
+    "command": "sleep 1000",
+    "network_mode": "none",
+    "stop_signal": "SIGKILL",
+    "healthcheck": {"test": ["CMD", "true"], "interval": "100ms"},
+    "deploy": {"update_config": FAST, "rollback_config": FAST, "restart_policy": {"delay": "1ms"}},
+}
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def swarm():
+    async with swarm_with_user_port(2) as running:
+        yield running
+
+
+async def project(swarm, tmp_path, services, files):
+    stack = {"services": {name: SERVICE | service for name, service in services.items()}}
+    directory = write_files(tmp_path / "files", {"compose.yaml": json.dumps(stack), **files})
+    commit_all(directory)
+    return directory, await laptop(swarm, tmp_path, "--role=admin")
+
+
+def shell(swarm, task, script):
+    done = swarm.run_in(task, "sh", "-c", script)
+    assert done.returncode == 0, done.stderr
+    return done.stdout
+
+
+async def issue(swarm, name, condition):
+    async def find():
+        return [one for one in await swarm.client.cluster.issues() if (one.name, one.condition) == (name, condition)]
+
+    return (await until(find, what=f"{name} has the issue {condition}"))[0]
+
+
+async def test_uploads_and_settings_stay_with_a_replica_and_its_web_server(swarm, tmp_path):
+    services = {
+        "php": {"volumes": ["./site:/www", "./app.cfg:/config/app.cfg"], "user": "33"},
+        "nginx": {"volumes": ["./site/public:/html:ro"]},
+    }
+    files, run = await project(swarm, tmp_path, services, {"site/public/page": "1", "site/code": "1", "app.cfg": "new"})
+    deploy = f"{DEPLOY} compose.yaml blog"
+
+    async def seen(other_than=None):
+        async def replaced():
+            (task,) = await swarm.running("blog_php", 1)
+            return task if other_than is None or task.id != other_than.id else None
+
+        php, (nginx,) = await until(replaced, what="php has a new task"), await swarm.running("blog_nginx", 1)
+        return php, shell(swarm, php, "cat /www/public/* /config/app.cfg"), shell(swarm, nginx, "cat /html/*")
+
+    await run(deploy)
+    php, *_ = await seen()
+    shell(swarm, php, "printf photo >/www/public/upload; printf saved >/config/app.cfg; printf edited >/www/code")
+    assert (await seen())[1:] == ("1photosaved", "1photo")
+    held = await issue(swarm, "blog_php", "failover_lost")
+    assert re.search("/www/|/config/app.cfg", held.cause) and "volume_affinity: none" in held.fix
+
+    os.kill(php.status.pid, signal.SIGKILL)
+    php, *found = await seen(php)
+    assert found == ["1photosaved", "1photo"]
+
+    write_files(files, {"site/public/page": "2", "site/code": "2"})
+    volume = re.search(r"/www/code, which is in volume (\S+)", await run(deploy))[1]
+    assert (await seen())[1:] == ("2photosaved", "2photo")
+    await run(f"volume export --node {php.node_id} -o rescued.tar {volume}")
+    with tarfile.open(files / "rescued.tar") as archive:
+        assert [archive.extractfile(one).read() for one in archive if one.isfile()] == [b"edited"]
+    assert volume in (await issue(swarm, "blog_php", "unsaved_files")).fix
+
+    await run("stack rollback blog")
+    assert (await seen())[1:] == ("1photosaved", "1photo")
+
+    await run(f"node drain --move-volumes --yes {php.node_id}")
+    moved, *found = await seen()
+    assert moved.node_id != php.node_id and found == ["1photosaved", "1photo"]
+    await run(f"node update --availability active {php.node_id}")
+
+    await run("stack rm blog")
+    await run(deploy)
+    assert (await seen())[1:] == ("2photosaved", "2photo")
+    await run("stack rm --volumes --yes blog")
+    assert [one for node in swarm.nodes for one in await node.client.volumes.list() if "blog" in one.name] == []
+
+
+async def test_replicas_without_data_stay_spread_and_agree_on_times(swarm, tmp_path):
+    script = "mkdir -p logs; date >>logs/out; date >key; touch /ready; exec sleep 1000"
+    web = {"volumes": [".:/app", "./static:/static:ro", "./conf:/conf:ro"], "working_dir": "/app"}
+    web |= {"command": ["sh", "-c", script], "healthcheck": {"test": "test -e /ready", "interval": "100ms"}}
+    web["deploy"] = SERVICE["deploy"] | {"replicas": 2, "update_config": FAST | {"order": "start-first"}}
+    files, run = await project(swarm, tmp_path, {"web": web}, {"code": "1", "static/a": "1", "conf/a": "1"})
+    (files / "conf/a").unlink()
+    commit_all(files)
+    write_files(files, {"conf/a": "1"})
+
+    async def times():
+        tasks = await swarm.running("shop_web", 2)
+        assert len({task.node_id for task in tasks}) == 2
+        (found,) = {shell(swarm, task, "stat -c %Y /app/code /static/a /conf/a") for task in tasks}
+        return [int(line) for line in found.split()]
+
+    await run(f"{DEPLOY} compose.yaml shop")
+    first = await times()
+    await run("service restart shop_web")
+    assert await times() == first
+    write_files(files, {"code": "2", "conf/a": "2"})
+    await run(f"{DEPLOY} compose.yaml shop")
+    second = await times()
+    assert second[0] > first[0] and second[1] == first[1] and second[2] > first[2]
+    assert [one for one in await swarm.client.cluster.issues() if one.name == "shop_web"] == []
+
+    shell(swarm, (await swarm.running("shop_web", 2))[0], "date >/app/upload")
+    assert "/app/upload" in (await issue(swarm, "shop_web", "files_differ")).cause
+    await run("service acknowledge shop_web")
+    assert [one for one in await swarm.client.cluster.issues() if one.name == "shop_web"] == []
+    await run("stack rm --volumes --yes shop")
+
+
+async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(swarm, tmp_path):
+    node = swarm.nodes[1]
+    web = {"volumes": ["./site:/www"], "x-swarmpy": {"release": {"canary": 1}}}
+    web["deploy"] = SERVICE["deploy"] | {"placement": {"constraints": ["node.role==worker"]}}
+    files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1"})
+    await run(f"{DEPLOY} compose.yaml news")
+    (old,) = await swarm.running("news_web", 1)
+    shell(swarm, old, "printf a >/www/upload-a")
+    write_files(files, {"site/page": "2"})
+    await run(f"{DEPLOY} compose.yaml news -d")
+    (canary,) = (task for task in await swarm.running("news_web", 2) if task.id != old.id)
+    shell(swarm, old, "printf b >/www/upload-b")
+    shell(swarm, canary, "printf c >/www/upload-c")
+
+    def seen():
+        return [shell(swarm, task, "cat /www/*") for task in (old, canary)] == ["1abc", "2abc"]
+
+    await until(seen, what="each version has its page and all uploads")
+    await run("service abort news_web")
+    node.power_off()
+    node.start()
+    await node.ready()
+
+    async def restarted():
+        return [task for task in await swarm.running("news_web", 1) if task.id not in (old.id, canary.id)]
+
+    (task,) = await until(restarted, what="the replica has restarted")
+    assert shell(swarm, task, "cat /www/*") == "1abc"
