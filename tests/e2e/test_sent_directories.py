@@ -145,7 +145,7 @@ async def test_replicas_without_data_stay_spread_and_agree_on_times(swarm, tmp_p
 
 async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(swarm, tmp_path):
     node = swarm.nodes[1]
-    web = {"volumes": ["./site:/www"], "x-swarmpy": {"release": {"canary": 1}}}
+    web = {"volumes": ["./site:/www"], "x-swarmpy": {"update": {"canary": 1}}}
     web["deploy"] = SERVICE["deploy"] | {"placement": {"constraints": ["node.role==worker"]}}
     files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1"})
     await run(f"{DEPLOY} compose.yaml news")

@@ -230,7 +230,9 @@ class ContainerSubsystem:
         self.file_keeper = ContainerFileKeeper(self.volumes, self.images, directories, clock)
         self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.file_keeper, directories, clock)
         subpaths, running = self.volume_mounts.subpaths, self.client.tasks.list
-        self.sent_files = SentFiles(self.volume_catalog, subpaths, files, self.unsaved_files, directories, tasks, running, clock)
+        self.sent_files = SentFiles(
+            self.volume_catalog, subpaths, files, self.unsaved_files, directories, tasks, running, clock
+        )
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,

@@ -225,7 +225,9 @@ class UnsavedFileTracker:
         if files.sent.root.exists():
             copies = files.sent.paths(writable_archives(task.version.task.container))
             unpacked_ns = files.sent.root.stat().st_mtime_ns
-            private = {target: source for target, source in copies.items() if not source.is_symlink()}  # not in a volume
+            private = {
+                target: source for target, source in copies.items() if not source.is_symlink()
+            }  # not in a volume
             roots += [SearchRoot(source, target, unpacked_ns, is_sent=True) for target, source in private.items()]
         targets = {mount["source"]: mount["destination"] for mount in (files.spec() or {}).get("mounts", ())}
         for volume in volumes.list(f"{task.id}-*"):
