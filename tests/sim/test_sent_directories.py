@@ -1,0 +1,139 @@
+"""Data in a sent directory, in placement, failures, moves and backups, on the simulated cluster."""
+
+from __future__ import annotations
+
+from functools import partial
+
+import pytest
+from msgspec.structs import replace
+
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICE_VERSIONS
+from swarmpy.model import features
+from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Placement, ServiceMode, UpdateConfig
+from swarmpy.model.states import UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.sent_directories import ROOT_LABEL, SentDirectory
+from swarmpy.rpc.convert import to_proto
+from tests.sim import test_companions
+from tests.sim.production import model as shop
+from tests.sim.production.model import ADMIN, DATABASE, STACK
+from tests.sim.test_transfers import scenario as transfer_scenario
+
+PHP, NGINX = "shop_php", "shop_nginx"
+SITE = SentDirectory("/www", "./site", "./site").volume(STACK)
+
+
+class World(test_companions.World):
+    async def deploy(self, name=PHP, path="./site", *, affinity=None, **changes) -> None:
+        """Start a service with a sent directory. Only PHP writes to it."""
+        labels = {STACK_LABEL: STACK, ARCHIVE_LABEL: path} | ({} if name == PHP else {ROOT_LABEL: "./site"})
+        await self.cluster.call(ADMIN, "CreateSecret", spec=to_proto(SecretSpec(f"{name}.1", labels, b"files")))
+        mode = WRITABLE_ARCHIVE if name == PHP else READ_ONLY_ARCHIVE
+        spec, part = shop.initial_spec(DATABASE), FileReference(f"{name}.1", "/www", mode=mode, archive_part=1)
+        container = replace(spec.task.container, mounts=(), args=(name,), secrets=(part,))
+        placement = Placement(volume_affinity=affinity) if affinity else Placement()
+        await self.create(spec, name, task=replace(spec.task, container=container, placement=placement), **changes)
+
+    async def upload(self, node: str, path="/site/public/photo.jpg") -> None:
+        self.cluster.workers[node].ensure_volume(SITE, written=(path,), is_empty=False)
+        await self.cluster.wait(5)
+
+    async def restart(self, name=PHP) -> None:
+        await self.update(name, force_update=self.cluster.service(name).spec.task.force_update + 1)
+        await self.cluster.wait(60)
+
+    def is_held(self, name: str) -> bool:
+        return [mount.source for mount in self.cluster.service(name).effective_spec.task.container.mounts] == [SITE]
+
+
+scenario = partial(transfer_scenario, world_type=World)
+
+
+@pytest.fixture
+def world() -> None:
+    """A placeholder for the argument that `scenario` passes."""
+
+
+@scenario
+async def test_the_first_upload_holds_a_replica_without_restarting_it(world):
+    async with world.only(world.other):
+        await world.deploy()
+    tasks = [one.id for one in world.cluster.serving(PHP)]
+    await world.upload(world.other)
+    assert [one.id for one in world.cluster.serving(PHP)] == tasks
+    assert Condition.FAILOVER_LOST in await world.conditions()
+    await world.cluster.stop_leader()
+    await world.cluster.elect_leader()
+    await world.lose(world.other)
+    await world.cluster.wait(120)
+    assert not world.nodes_of(PHP)
+
+
+@pytest.mark.parametrize("affinity", [None, VolumeAffinity.NONE], ids=["no-data", "opted-out"])
+@scenario
+async def test_a_replica_fails_over_without_data_or_with_the_opt_out(world, affinity):
+    async with world.only(world.other):
+        await world.deploy(affinity=affinity)
+    if affinity:
+        await world.upload(world.other)
+    await world.lose(world.other)
+    await world.until(lambda: world.nodes_of(PHP) not in ([], [world.other]))
+
+
+@scenario
+async def test_a_reader_joins_the_writer_and_moves_with_it_if_it_sees_the_data(world):
+    async with world.only(world.other):
+        await world.deploy()
+    await world.deploy(NGINX, "./site/public")
+    assert world.places(PHP, NGINX) == {world.other}
+    await world.upload(world.other, "/site/private.txt")
+    assert world.is_held(PHP) and not world.is_held(NGINX)
+    await world.upload(world.other)
+    await world.move(SITE, to_node=world.third)
+    assert not (await world.ended()).error
+    await world.cluster.wait(30)
+    assert world.places(PHP, NGINX) == {world.third}
+
+
+@scenario
+async def test_spread_replicas_stay_on_their_nodes_and_get_an_issue(world):
+    await world.deploy(mode=ServiceMode(replicas=3), update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    nodes = sorted(world.nodes_of(PHP))
+    await world.upload(nodes[0])
+    await world.restart()
+    assert sorted(world.nodes_of(PHP)) == nodes and len(set(nodes)) == 3 and not world.is_held(PHP)
+    assert Condition.FILES_DIFFER in await world.conditions()
+
+
+@scenario
+async def test_more_replicas_join_the_data(world):
+    async with world.only(world.other):
+        await world.deploy()
+    await world.upload(world.other)
+    await world.change(PHP, mode=ServiceMode(replicas=3))
+    await world.until(lambda: len(world.nodes_of(PHP)) == 3)
+    assert world.places(PHP) == {world.other}
+
+
+@scenario
+async def test_the_data_is_backed_up(world):
+    async with world.only(world.other):
+        await world.deploy()
+    await world.upload(world.other)
+    await world.back_up(name=PHP)
+    assert world.cluster.store.view().get(BACKUPS, SITE).latest
+
+
+@scenario
+async def test_running_tasks_get_their_directories_when_the_upgrade_is_finalized(world):
+    (cluster,) = world.cluster.store.view().all(CLUSTERS)
+    async with world.without_protections():
+        await world.deploy()
+        assert world.cluster.store.view().get(CLUSTERS, cluster.id).feature_level < features.LEVEL
+        assert not any(version.sent_directories for version in world.cluster.store.view().all(SERVICE_VERSIONS))
+        tasks = [one.id for one in world.cluster.serving(PHP)]
+    await world.cluster.wait(10)
+    assert [directory.root for directory in world.cluster.service(PHP).sent_directories] == ["./site"]
+    assert [one.id for one in world.cluster.serving(PHP)] == tasks
