@@ -121,7 +121,8 @@ def _with_data(
     volume, known = directory.volume(service.stack), known or directory
     written = {key: path for key, path in known.written.items() if key not in reports and view.get(NODES, key)}
     for node_id, report in reports.items():
-        paths = map(directory.path_in_task, report.copies[volume].written if volume in report.copies else ())
+        found = report.copies[volume].written if volume in report.copies else ()
+        paths = (directory.path_in_task(path.removeprefix("/")) for path in found)
         if path := next((path for path in paths if path and path.isprintable()), ""):
             written[node_id] = known.written.get(node_id, path[: 2 * MAX_PATH_LENGTH])
     nodes = {task.node_id for task in tasks}

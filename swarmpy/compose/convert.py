@@ -10,6 +10,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from swarmpy.errors import Problem
 from swarmpy.compose import values
 from swarmpy.compose.builds import (
     ComposeBuild,
@@ -252,7 +253,7 @@ def _check_spec(
     Args:
         source_keys: see `compose_key`.
     """
-    for problem in validate_service(spec):
+    for problem in _find_problems(spec, node, source_keys):
         if problem.path in ("task.container.image", "task.container.command"):
             continue  # already reported as missing, or not required
         key = compose_key(problem.path, spec, source_keys)
@@ -266,6 +267,20 @@ def _check_spec(
         if problem.path == "name" and "." in (short := path.removeprefix("services.")):
             message += f"; rename it to {short.replace('.', '-')}, and add {short} to its network aliases"
         diagnostics.error(node_at(node, key), f"{path}.{key}".rstrip("."), message)
+
+
+def _find_problems(spec: ServiceSpec, node: YamlNode, source_keys: Mapping[str, str]) -> list[Problem]:
+    """Validate a spec. A canary may write to a path of the project if that is sent, which the managers check later."""
+    problems, container = list(validate_service(spec)), spec.task.container
+    if not spec.release.has_canary:
+        return problems
+    keys = (source_keys.get(f"task.container.mounts[{number}]", "") for number in range(len(container.mounts)))
+    mounts = tuple(
+        replace(mount, read_only=True) if node_at(node, f"{key}.source").relative_path else mount
+        for mount, key in zip(container.mounts, keys, strict=True)
+    )
+    as_sent = replace(spec, task=replace(spec.task, container=replace(container, mounts=mounts)))
+    return list(validate_service(as_sent))
 
 
 def _parse_runtime(node: YamlNode, default: Runtime, path: str, diagnostics: StackDiagnostics) -> Runtime:
