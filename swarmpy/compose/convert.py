@@ -10,7 +10,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from swarmpy.errors import Problem
+from msgspec.structs import replace
+
 from swarmpy.compose import values
 from swarmpy.compose.builds import (
     ComposeBuild,
@@ -58,7 +59,7 @@ from swarmpy.compose.service.volumes import parse_stack_volumes
 from swarmpy.compose.unquoted_scalars import unquoted_number_warnings
 from swarmpy.compose.volume_switch import AmbiguousVolume, ambiguous_volumes
 from swarmpy.compose.warning_format import format_warnings
-from swarmpy.errors import invalid
+from swarmpy.errors import Problem, invalid
 from swarmpy.model.cluster import constraints
 from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,
@@ -280,7 +281,8 @@ def _find_problems(spec: ServiceSpec, node: YamlNode, source_keys: Mapping[str, 
         for mount, key in zip(container.mounts, keys, strict=True)
     )
     as_sent = replace(spec, task=replace(spec.task, container=replace(container, mounts=mounts)))
-    return list(validate_service(as_sent))
+    remaining = validate_service(as_sent)
+    return [problem for problem in problems if problem in remaining or not problem.path.startswith("release.canary")]
 
 
 def _parse_runtime(node: YamlNode, default: Runtime, path: str, diagnostics: StackDiagnostics) -> Runtime:
