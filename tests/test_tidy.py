@@ -271,6 +271,8 @@ PURE: Final = (
     "manager/raft/waiters.py",
     "manager/policy/autoscaling.py",
     "manager/policy/health.py",
+    "manager/policy/kept_files.py",
+    "swarmpy/model/storage/written_files.py",
     "manager/policy/history.py",
     "manager/ping/results.py",
     "manager/policy/pair_advice.py",

@@ -64,8 +64,8 @@ def proceed(session: Session, refs: Sequence[str]) -> int:
 def acknowledge(session: Session, refs: Sequence[str]) -> int:
     """End the issue and the alert about a service's data that is on other nodes, outside volumes, or half initialized.
 
-    Nothing is copied or deleted, and the tasks stay where they are. Files that later tasks write at the same paths
-    are not reported again.
+    Nothing is copied, and the tasks stay where they are. Files that later tasks write at the same paths are not
+    reported again. Nodes may delete the older of the service's present rescued volumes.
 
     If the issue `rules_changed` lists the service, the command only takes the service off that list. Run it again to
     acknowledge data.

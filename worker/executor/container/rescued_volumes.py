@@ -111,14 +111,18 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
         OSError, SwarmError: the disk is full or failing.
     """
     data_dir, base = volumes.data_dir(rescue.files.volume), rescue.files.directory
-    size_bytes = 0
     for file in found:
         for path in with_journals(file):
             source, relative = file.root.host_path(path), Path(posixpath.relpath(path, base))
             if os.path.lexists(source) and _create_parents(data_dir, relative, source, file.root.source):
-                size_bytes += link_tree(source, data_dir / relative)
+                link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
-    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=size_bytes))
+    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=_size_bytes(data_dir)))
+
+
+def _size_bytes(path: Path) -> int:
+    info = path.lstat()
+    return sum(_size_bytes(path / name) for name in iter_names(path)) if stat.S_ISDIR(info.st_mode) else info.st_size
 
 
 def save_rescue(volumes: VolumeStore, rescue: Rescue) -> None:
@@ -173,22 +177,22 @@ def _create_directory(path: Path) -> bool:
     return stat.S_ISDIR(path.lstat().st_mode)
 
 
-def link_tree(source: Path, target: Path) -> int:
-    """Hard-link a file or a directory's files, or copy them if linking fails. Return their total size."""
+def link_tree(source: Path, target: Path) -> None:
+    """Hard-link a file or a directory's files, or copy them if linking fails."""
     info = source.lstat()
     if stat.S_ISDIR(info.st_mode):
         if not is_within_limits(str(target)) or not _create_directory(target):
-            return 0
+            return
         _copy_owner_and_mode(target, info)
-        return sum(link_tree(source / name, target / name) for name in iter_names(source))
-    if not os.path.lexists(target) and (stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode)):
+        for name in iter_names(source):
+            link_tree(source / name, target / name)
+    elif not os.path.lexists(target) and (stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode)):
         try:
             os.link(source, target, follow_symlinks=False)
         except OSError as error:
             if error.errno not in (errno.EXDEV, errno.EPERM, errno.EMLINK):
                 raise
             _copy_file(source, target, info)
-    return info.st_size
 
 
 def _copy_file(source: Path, target: Path, info: os.stat_result) -> None:
