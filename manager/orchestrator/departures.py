@@ -17,7 +17,7 @@ from swarmpy.manager.orchestrator.successors import must_not_rerun
 from swarmpy.manager.orchestrator.symptoms import STEADY_PROBE_S
 from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.model.cluster.node import is_reachable
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import KeptFiles, TaskState
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
@@ -146,7 +146,7 @@ _NODE_FAULTY: Final = replace(  # it has no deadline either, because a task that
 _UNHEALTHY: Final = Departure(
     Urgency.NOW,
     applies=_is_replaced_as_unhealthy,
-    stops_first=lambda context, task: bool(task.kept_files) or _must_stop_out_of_turn(context, task),
+    stops_first=lambda context, task: task.kept_files is KeptFiles.DATA or _must_stop_out_of_turn(context, task),
     reason=lambda _, task: task.not_ready_reason or "unhealthy",
     deadline=_unhealthy_deadline,
 )

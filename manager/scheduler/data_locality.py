@@ -30,6 +30,7 @@ from swarmpy.model.placement.shared_volumes import (
 from swarmpy.model.states import KeptFiles, MountType, TaskState
 from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
+from swarmpy.model.storage.written_files import MAX_FAILED_STARTS
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
@@ -105,6 +106,10 @@ def place_near_files(
         if earlier.kept_files is KeptFiles.FROM_STARTS and has_failed_there:
             continue
         info = node_set.nodes.get(earlier.node_id)
+        # An unhealthy task without data keeps running beside its successor, which gets a copy of its files.
+        overlaps = earlier.is_wanted and earlier.kept_files is KeptFiles.FROM_STARTS
+        if overlaps and (task.restarts >= MAX_FAILED_STARTS or info is None or rejection_reason(requirements, info)):
+            continue
         if info is not None and _returns_shortly(info):
             message = f"waits for node {info.node.name}, which has its container's files: its swarmpyd is restarting"
             waiting[PendingReason(message, (Reason.WAITING_FOR_VOLUME,))].append(task.id)

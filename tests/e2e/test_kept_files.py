@@ -97,6 +97,20 @@ async def test_files_outlast_crashes_and_health_restarts_but_not_updates(swarm, 
     assert await app.rescues() == []
 
 
+async def test_an_unhealthy_task_without_data_serves_until_a_successor_has_a_copy_of_its_files(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "keys")
+    await app.deploy("echo start >>/starts; mkdir -p /tmp; mkdir /tmp/lock")
+
+    async def is_proven():
+        return (await swarm.client.services.get(app.name)).service.was_proven
+
+    await until(is_proven, what="the version is good")
+    app.run("rm /tmp/up")
+    await app.next_task()
+    assert app.run("cat /starts") == "start\nstart\n"
+    assert app.task.follows_unhealthy and app.task.kept_files is KeptFiles.FROM_STARTS
+
+
 async def test_a_replica_without_data_starts_fresh(swarm, tmp_path):
     once, logs = Replica(swarm, tmp_path, "once"), Replica(swarm, tmp_path, "logs")
     await once.deploy("test ! -e /installed; touch /installed")

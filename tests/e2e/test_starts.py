@@ -39,9 +39,9 @@ WITHOUT_RESTART = f"""
 x-base: &base {{image: "{IMAGE}"}}
 services:
   signalled: {{<<: *base, command: "sh -c 'trap \\"exit 0\\" TERM; sleep 1000 & wait'"}}
-  server: {{<<: *base, stop_signal: SIGKILL, command: "sh -c 'httpd -p 80; until rm /stop 2>/dev/null; do sleep 0.1; done'"}}
+  server: {{<<: *base, stop_signal: SIGKILL, command: "sh -c 'httpd -p 80; until rm /stop 2>&-; do sleep 0.1; done'"}}
   explicit: {{<<: *base, command: "sh -c 'httpd -p 80; sleep 2'", restart: on-failure}}
-  worker: {{<<: *base, command: "sh -c 'until rm /stop 2>/dev/null; do sleep 0.1; done'"}}
+  worker: {{<<: *base, command: "sh -c 'until rm /stop 2>&-; do sleep 0.1; done'"}}
   migration: {{<<: *base, command: "true"}}
 """
 

@@ -16,7 +16,7 @@ from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec, UpdateConfig
-from swarmpy.model.states import Availability, FileFate, KeptFiles, UpdateOrder
+from swarmpy.model.states import Availability, FileFate, KeptFiles, TaskState, UpdateOrder
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import MANAGER, simulated_cluster
 from tests.sim.production.model import ADMIN, Model, image
@@ -38,8 +38,11 @@ class FileWorker(Worker):
         self.rescued: set[int] = set()
 
     def _set_status(self, process: Process, **fields) -> None:
-        has_files = bool(self.files.get(process.id)) and "state" in fields
-        super()._set_status(process, **fields, **({"kept_files": KeptFiles.DATA} if has_files else {}))
+        if "state" in fields and self.files.get(process.id):
+            fields["kept_files"] = KeptFiles.DATA
+        if fields.get("state") is TaskState.RUNNING:
+            fields["pid"] = 1
+        super()._set_status(process, **fields)
 
     def _start(self, process: Process, required) -> None:
         earlier = self.processes.get(self._assignments[process.id].continues)

@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.model.states import FileFate, KeptFiles, Runtime, TaskState
-from swarmpy.model.storage.written_files import DEFAULT_START_S
+from swarmpy.model.states import FileFate, HealthAction, KeptFiles, Runtime, TaskState
+from swarmpy.model.storage.written_files import DEFAULT_START_S, MAX_FAILED_STARTS
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask, UserRequest
 
 if TYPE_CHECKING:
@@ -46,7 +47,9 @@ class FileHandover:
         earlier = self._find_task(tracked.assignment.continues)
         if earlier is None or earlier.released or tracked.status.pid or tracked.status.local_restarts:
             return False
-        return bool(earlier.status.kept_files) if earlier.status.state.is_stopped else earlier.is_withdrawn
+        if earlier.status.state.is_stopped:
+            return bool(earlier.status.kept_files)
+        return earlier.is_withdrawn or earlier.process in (Process.EXITED, Process.UNKNOWN)
 
     def for_preparation(self, tracked: TrackedTask) -> Assignment:
         """Return a task's assignment, which `continues` another task only if that has files on this node.
@@ -66,12 +69,13 @@ class FileHandover:
         """Give a task its predecessor's files, and return what it has now."""
         if (keeper := self._keeper_of(tracked.assignment)) is None:
             return KeptFiles.NONE
-        earlier = self._find_task(tracked.assignment.continues)
-        if earlier is None or not earlier.released or not earlier.status.kept_files or tracked.status.local_restarts:
-            await keeper.before_start(tracked.assignment, None)
-            return tracked.status.kept_files
-        await keeper.before_start(tracked.assignment, earlier.assignment)
-        return earlier.status.kept_files
+        task = tracked.assignment
+        earlier = None if tracked.status.local_restarts else self._find_task(task.continues)
+        if earlier is not None and earlier.status.kept_files and (earlier.released or _shares_files(earlier, task)):
+            await keeper.before_start(task, earlier.assignment, copies=not earlier.released)
+            return earlier.status.kept_files
+        await keeper.before_start(task, None)
+        return tracked.status.kept_files
 
     async def clear(self, task: Assignment) -> None:
         """Delete the temporary files, PID files and sockets of a task that restarts in place."""
@@ -132,3 +136,13 @@ class FileHandover:
         if not kept or (fate is FileFate.RESCUE and kept is not KeptFiles.DATA):
             fate = FileFate.DISCARD
         return replace(task, file_fate=fate)
+
+
+def _shares_files(unhealthy: TrackedTask, successor: Assignment) -> bool:
+    """Return whether a successor gets a copy of the files of a task that serves until that successor is healthy.
+
+    Files from starts no longer change, unlike data. If successors keep failing with them, the next one starts fresh.
+    """
+    status, restarts = unhealthy.status, successor.restart.restarts if successor.restart else 0
+    is_replaced = status.health_action is HealthAction.REPLACE and not status.state.is_stopped
+    return is_replaced and status.kept_files is KeptFiles.FROM_STARTS and restarts < MAX_FAILED_STARTS

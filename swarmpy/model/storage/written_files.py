@@ -29,6 +29,8 @@ RUNTIME_DIRECTORIES: Final = ("/tmp/", "/run/", "/var/run/", "/var/lock/")
 """The directories that a program expects to be empty after a boot."""
 DEFAULT_START_S: Final = 5.0
 """How long the start of a task lasts if it has neither a check nor a port."""
+MAX_FAILED_STARTS: Final = 3
+"""After this many failed starts in a row, a replica without data starts fresh."""
 _MAX_PID_FILE_BYTES: Final = 1024
 
 

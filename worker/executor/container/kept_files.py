@@ -26,7 +26,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import FileFate, KeptFiles
-from swarmpy.model.storage.written_files import RUNTIME_DIRECTORIES, is_process_file
+from swarmpy.model.storage.written_files import MAX_FAILED_STARTS, RUNTIME_DIRECTORIES, is_process_file
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock
 from swarmpy.util.trees import is_empty_directory, remove_contents, remove_tree
@@ -36,13 +36,12 @@ from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.data_search import SearchRoot, is_within_limits, search_entries
 from swarmpy.worker.executor.container.files import ContainerFiles, FileHistory
 from swarmpy.worker.executor.container.protocols import ImageProvider
+from swarmpy.worker.executor.container.tree_copy import copy_into
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.store import VolumeStore, anonymous_name
 
 MAX_ENTRIES: Final = 100_000
 """A container with more files than this is assumed to have data."""
-MAX_FAILED_STARTS: Final = 3
-"""After this many failed starts in a row, a replica without data starts fresh."""
 SEARCH_TIMEOUT_S: Final = 10.0
 _log: Final = structlog.get_logger()
 
@@ -93,8 +92,11 @@ class ContainerFileKeeper:
         except SwarmError as error:  # the task must run even on a full disk
             _log.warning("task_start_not_recorded", task=task.id, error=error.message)
 
-    async def before_start(self, task: Assignment, predecessor: Assignment | None) -> None:
-        """Record that a start begins. Before a task's first start, give it the files of a released `predecessor`.
+    async def before_start(self, task: Assignment, predecessor: Assignment | None, *, copies: bool = False) -> None:
+        """Record that a start begins. Before a task's first start, give it the files of `predecessor`.
+
+        Args:
+            copies: the predecessor keeps running, so its files are copied. Otherwise it must have been released.
 
         Raises:
             SwarmError: UNAVAILABLE; the files are still the predecessor's.
@@ -104,32 +106,41 @@ class ContainerFileKeeper:
             history = await self._new_history(task, predates_rules=task.file_fate is not FileFate.KEEP)
             history = replace(history, first_start_ns=now_ns)
             if predecessor is not None:
-                await self.clear(predecessor)
-                earlier = await self._history(predecessor)
-                await run_to_completion(run_tree_operation(self._move_files, predecessor, earlier, task, history))
-                failures = earlier.failed_starts + 1 if earlier.has_failed else 0
-                history = replace(
-                    history,
-                    created_ns=earlier.created_ns,
-                    first_start_ns=earlier.first_start_ns,
-                    predates_rules=earlier.predates_rules,
-                    failed_starts=failures,
-                )
+                history = await self._take_over(predecessor, task, history, copies=copies)
         await self._save(task, replace(history, began_ns=now_ns, ended_ns=None, has_failed=False, is_cleared=False))
 
-    def _move_files(self, old: Assignment, earlier: FileHistory, new: Assignment, history: FileHistory) -> None:
+    async def _take_over(self, old: Assignment, new: Assignment, history: FileHistory, *, copies: bool) -> FileHistory:
+        """Give a task its predecessor's files, and return its history with theirs."""
+        if not copies:
+            await self.clear(old)
+        earlier = await self._history(old)
+        history = replace(
+            history,
+            created_ns=earlier.created_ns,
+            first_start_ns=earlier.first_start_ns,
+            predates_rules=earlier.predates_rules,
+            failed_starts=earlier.failed_starts + 1 if earlier.has_failed else 0,
+        )
+        await run_to_completion(run_tree_operation(self._pass_on, old, earlier, new, history, copies=copies))
+        if copies:
+            await run_to_completion(run_tree_operation(self._clear_roots, new, history))
+        return history
+
+    def _pass_on(
+        self, old: Assignment, earlier: FileHistory, new: Assignment, history: FileHistory, *, copies: bool
+    ) -> None:
         old_files, new_files = self._files(old.id), self._files(new.id)
         if old_files.image_id() not in ("", new_files.image_id()):  # a layer is of use only on its own image
             _log.warning("task_files_not_passed_on", task=old.id, reason="the image has changed")
             return
-        moves = [(Path(earlier.layer), Path(history.layer))] if earlier.layer and history.layer else []
+        pairs = [(Path(earlier.layer), Path(history.layer))] if earlier.layer and history.layer else []
         targets = self._anonymous_volumes(new)
-        moves += [(source, targets[path]) for path, source in self._anonymous_volumes(old).items() if path in targets]
-        for number, (source, target) in enumerate(moves):
+        pairs += [(source, targets[path]) for path, source in self._anonymous_volumes(old).items() if path in targets]
+        for number, (source, target) in enumerate(pairs):
             try:
-                _move_directory(source, target)
+                (_copy_directory if copies else _move_directory)(source, target)
             except OSError as error:
-                if not number:
+                if copies or not number:
                     raise SwarmError(Code.UNAVAILABLE, f"cannot take the files of task {old.id}: {error}") from error
                 # The new task has some of the files, so it must start. The others are rescued.
                 _log.warning("task_files_not_passed_on", task=old.id, reason=str(error))
@@ -222,18 +233,17 @@ class ContainerFileKeeper:
         """Delete what a stopped task has created in `/tmp` and `/run`, and its PID files and sockets."""
         if (history := await self._history(task)).is_cleared:
             return
-
-        def clear_roots() -> None:
-            mount_points = self._mount_points(task)
-            for root in self._list_roots(task, history):
-                is_layer = history.is_overlay and root.target == "/"
-                try:
-                    _clear(root, None, str(root.source), root.target, mount_points if is_layer else None)
-                except OSError as error:  # the program may start all the same
-                    _log.warning("task_files_not_cleared", task=task.id, error=str(error))
-
-        await run_to_completion(run_tree_operation(clear_roots))
+        await run_to_completion(run_tree_operation(self._clear_roots, task, history))
         await self._save(task, replace(history, is_cleared=True))
+
+    def _clear_roots(self, task: Assignment, history: FileHistory) -> None:
+        mount_points = self._mount_points(task)
+        for root in self._list_roots(task, history):
+            is_layer = history.is_overlay and root.target == "/"
+            try:
+                _clear(root, None, str(root.source), root.target, mount_points if is_layer else None)
+            except OSError as error:  # the program may start all the same
+                _log.warning("task_files_not_cleared", task=task.id, error=str(error))
 
 
 def _max_failed_starts(task: Assignment) -> int:
@@ -249,6 +259,16 @@ def _move_directory(source: Path, target: Path) -> None:
         source.rename(target)
     with contextlib.suppress(OSError):  # only `service cp` on the old task would miss it
         source.mkdir(exist_ok=True)
+
+
+def _copy_directory(source: Path, target: Path) -> None:
+    """Replace the contents of `target` with a copy of those of `source`. The image's deleted files reappear."""
+    remove_contents(target)
+    descriptor = os.open(target, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        copy_into(str(source), descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def _clear(root: SearchRoot, parent: int | None, name: str, path: str, mount_points: Collection[str] | None) -> None:
