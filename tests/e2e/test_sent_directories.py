@@ -60,6 +60,7 @@ async def issue(swarm, name, condition):
     return (await until(find, what=f"{name} has the issue {condition}"))[0]
 
 
+@pytest.mark.needs("rsync")
 async def test_uploads_and_settings_stay_with_a_replica_and_its_web_server(swarm, tmp_path):
     services = {
         "php": {"volumes": ["./site:/www", "./app.cfg:/config/app.cfg"], "user": "33"},

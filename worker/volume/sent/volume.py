@@ -182,11 +182,11 @@ class SentVolume:
 
     def refresh(self) -> None:
         """Search the trees for data, and pass on each tree's changes to the others."""
-        found = WrittenFiles()
+        found, starts = WrittenFiles(), {number: self._starts([number]) for number in self._manifests}
+        all_starts = [start for own in starts.values() for start in own]
         for number, manifest in self._manifests.items():
-            starts = (self._start_period(user.task_id) for user in self._users[number] if user.is_writer)
             with self._tree(number) as tree:
-                own = search(tree, manifest.files, list(filter(None, starts)), self.written)
+                own = search(tree, manifest.files, starts[number], all_starts, self.written)
             for path in own.data:
                 found.data = tuple(with_path(found.data, path))
             found.databases = sorted({*found.databases, *own.databases})
@@ -196,9 +196,20 @@ class SentVolume:
             self.written = found
             with self._data() as data:
                 data.save(f"{_STATE}/written", _encode(found))
-        self.synchronize()
+        self._synchronize_all()
 
     def synchronize(self) -> None:
+        """Pass on each tree's changes. During a start, search first, while it is clear which tree has a new file."""
+        if not self.written.data and any(start.ended_ns is None for start in self._starts(self._manifests)):
+            self.refresh()
+        else:
+            self._synchronize_all()
+
+    def _starts(self, numbers: Iterable[int]) -> list[StartPeriod]:
+        writers = (user.task_id for number in numbers for user in self._users[number] if user.is_writer)
+        return list(filter(None, map(self._start_period, writers)))
+
+    def _synchronize_all(self) -> None:
         others = [number for number in self._manifests if number != self._current]
         if others:
             self._hold_logs()

@@ -40,11 +40,18 @@ class WrittenFiles(msgspec.Struct):
     settled: set[int] = set()
 
 
-def search(tree: Tree, project: Version, starts: Collection[StartPeriod], known: WrittenFiles) -> WrittenFiles:
+def search(
+    tree: Tree,
+    project: Version,
+    starts: Collection[StartPeriod],
+    all_starts: Collection[StartPeriod],
+    known: WrittenFiles,
+) -> WrittenFiles:
     """Return what tasks have written in a tree.
 
     Args:
         starts: the starts of the tasks that write to the tree.
+        all_starts: those of all trees, whose tasks can write to the files that the trees share.
         known: the last result. It remembers the files of earlier starts, since linking a file changes its ctime.
     """
     found = WrittenFiles()
@@ -70,7 +77,9 @@ def search(tree: Tree, project: Version, starts: Collection[StartPeriod], known:
             continue
         # An entrypoint that unpacks files keeps their mtime. One that changes the owner of earlier data keeps its too.
         times = (status.st_mtime_ns,) if known.data else (status.st_mtime_ns, status.st_ctime_ns)
-        if kind is FileKind.OTHER and any(start.covers(time_ns) for start in starts for time_ns in times):
+        is_new_and_shared = status.st_nlink > 1 and tuple(with_path(known.data, f"/{path}")) != known.data
+        candidates = all_starts if is_new_and_shared else starts
+        if kind is FileKind.OTHER and any(start.covers(time_ns) for start in candidates for time_ns in times):
             found.settled.add(key)
         else:
             found.data = tuple(with_path(found.data, f"/{path}"))

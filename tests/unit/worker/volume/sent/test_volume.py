@@ -151,6 +151,20 @@ def test_only_files_written_after_a_start_and_databases_are_data(node):
     assert node.volume.written.data == ("/site/app.db", "/site/photo.jpg")
 
 
+def test_while_a_version_starts_only_the_old_task_writes_data(node):
+    node.starts["a"] = StartPeriod(1)
+    old = node.start("a", V1)
+    (old / "key.pem").write_text("key")
+    node.volume.refresh()
+    node.starts |= {"a": StartPeriod(1, 2), "b": StartPeriod(3)}
+    (node.start("b", V2) / "key.pem").write_text("new key")
+    os.utime(old / "key.pem", (5, 5))
+    (old / "photo.jpg").write_text("photo")
+    node.volume.synchronize()
+    node.volume.refresh()
+    assert node.volume.written.data == ("/site/photo.jpg",)
+
+
 def test_a_start_clears_pid_files_and_dead_sockets(node):
     site = node.start("a", V1 | {"tracked.pid": "1"}, service="php")
     (site / "tmp").mkdir()
