@@ -200,7 +200,7 @@ def _held(guard: BackupGuard, narrowing: str = "") -> BackupGuard:
 
 
 def with_extra_backup(status: BackupStatus) -> BackupStatus:
-    """Return a status whose next backup was requested by a deploy, or by a user who is not an admin."""
+    """Return a status whose next backup was requested by a user who is not an admin, or by that user's deploy."""
     if (guard := status.guard) is None:
         return status
     settings = (guard.policy.target, guard.policy.keep_s, backup_interval_s(guard.policy), 0)

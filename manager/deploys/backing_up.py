@@ -18,6 +18,8 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.compose.plan import STOP_MARGIN_S, DeployAction, takes_data
+from swarmpy.errors import Code
+from swarmpy.manager.access.authentication import deploy_author
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
@@ -31,6 +33,7 @@ from swarmpy.manager.policy.update_policy import is_rollback_target
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import data_in_use, written_data
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.history import VersionOutcome
@@ -44,6 +47,7 @@ from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
+from swarmpy.util.suppress import suppress_code
 from swarmpy.util.units import human_bytes
 
 
@@ -211,9 +215,15 @@ def _request(
     assert deploy.run is not None
     requests = list(deploy.run.backup_requests)
     for covered, has_writers in volumes[: MAX_CHANGES // 2]:  # the next pass requests the others
-        status = plan.request(tx, covered, BackupWork.BACKUP, now_s)
+        status = plan.request(tx, covered, BackupWork.BACKUP, now_s, by_admin=_is_by_admin(tx, deploy))
         requests.append(BackupRequest(status.volume, status.backup.requested, has_writers))
     return with_run(deploy, backup_requests=tuple(requests))
+
+
+def _is_by_admin(view: StoreView, deploy: StackDeploy) -> bool:
+    with suppress_code(Code.UNAUTHENTICATED):  # the deploy fails at its next write
+        return deploy_author(view, deploy, "").is_admin
+    return False
 
 
 def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[RestoredBackup]) -> Iterator[str]:

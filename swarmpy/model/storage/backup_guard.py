@@ -33,7 +33,7 @@ class BackupGuard(Model, frozen=True):
     Attributes:
         policy: those settings, with the name of the target filled in.
         is_off: the volume has been in use without backups since, and that change has been handled.
-        is_extra: a deploy, or a user who is not an admin, has requested the next backup.
+        is_extra: a user who is not an admin has requested the next backup.
     """
 
     policy: BackupPolicy = BackupPolicy()
