@@ -33,16 +33,17 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.manager.volumes.written_data import written_data
+from swarmpy.manager.volumes.written_data import WrittenData, written_data
 from swarmpy.model import features
 from swarmpy.model.access.users import LOCAL_USER
 from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule
-from swarmpy.model.storage.backup import BackupPoint, BackupStatus
+from swarmpy.model.storage.backup import BackupPoint, BackupStatus, Omission
 from swarmpy.model.storage.backup_guard import BackupGuard, BackupHold
 from swarmpy.model.storage.backup_order import age_s
+from swarmpy.model.storage.backup_scope import excluded_patterns
 from swarmpy.model.workload.service import Service
 from swarmpy.util.clock import Clock
 
@@ -54,13 +55,13 @@ _DAY_S: Final = 86400.0
 def track_backup_changes(clock: Clock, tx: Transaction, caller: Principal, changes: Sequence[RowChange[Any]]) -> None:
     """Update the guards of the stacks in which a transaction changes backup settings or mounts. A write hook."""
     changed = [change for change in changes if change.table is SERVICES and _affects_backups(change)]
-    stacks = {(change.after or change.before).stack for change in changed}  # type: ignore[union-attr]  # a change has one
+    stacks = {row.stack for change in changed for row in (change.before, change.after) if row is not None}
     statuses = [status for status in tx.all(BACKUPS) if status.guard and status.stack in stacks] if stacks else []
     covered = coverage(tx) if statuses else {}
     for status in statuses:
         guarded = reconciled(tx, status, covered.get(status.id), clock.now(), by_admin=caller.is_admin)
-        if caller.is_admin and status.id not in covered:
-            guarded = _before_first_task(tx, guarded, [change.after for change in changed if change.after])
+        if caller.is_admin and status.id not in covered and not _writers(tx, status):
+            guarded = _before_first_task(tx, guarded, changed)
         if guarded != status:
             tx.update(BACKUPS, guarded)
 
@@ -70,15 +71,19 @@ def _affects_backups(change: RowChange[Service]) -> bool:
     return before != after
 
 
-def _before_first_task(view: StoreView, status: BackupStatus, services: Iterable[Service]) -> BackupStatus:
-    """Accept the settings of an admin's service that is about to use a volume again, which the loop sees only later."""
+def _before_first_task(view: StoreView, status: BackupStatus, changes: Iterable[RowChange[Service]]) -> BackupStatus:
+    """Accept an admin's settings for a service that is about to use a volume again, which the loop sees only later."""
     assert status.guard is not None
-    for service in services:
-        sources = {mount.source for mount in service.spec.task.container.mounts}
-        if service.name == status.service or _source(status) in sources:
-            if service.spec.backup is None:
+    for change in changes:
+        if change.after is None or (change.before and change.before.spec.backup == change.after.spec.backup):
+            continue
+        spec = change.after.effective_spec
+        mounts = [mount for mount in spec.task.container.mounts if mount.source == _source(status)]
+        if mounts or spec.name == status.service:
+            if (policy := spec.backup) is None:
                 return replace(status, guard=replace(status.guard, is_off=True))
-            return replace(status, guard=_accepted(status.guard, _with_target(view, service.spec.backup)))
+            exclude = tuple(pattern for mount in mounts for pattern in excluded_patterns(policy.exclude, spec, mount))
+            return replace(status, guard=_accepted(status.guard, _recorded(view, policy, exclude)))
     return status
 
 
@@ -98,7 +103,7 @@ def reconciled(
     service = subject.service and view.get(SERVICES, subject.service.id)
     if service is None or subject.service is None or service.spec != subject.service.spec:
         return status  # the swarm's state, or settings that have changed since the subject was read
-    guard, policy = status.guard, _with_target(view, subject.policy)
+    guard, policy = status.guard, _recorded(view, subject.policy, subject.exclude)
     if guard is None:
         guard = BackupGuard(policy=policy)
         is_unknown = not (status.schedule and status.latest) and (subject.is_confined or _is_remote(service))
@@ -138,16 +143,20 @@ def _without_backups(view: StoreView, status: BackupStatus, now: float, *, by_ad
     """Handle a volume that is not backed up. That narrows the backups only while a service still writes to it."""
     if (guard := status.guard) is None or guard.is_off:
         return status
-    policies = [
-        service.spec.backup
-        for service in view.find(SERVICES, "stack", status.stack)
-        if any(data.source == _source(status) for data in written_data(view, service))
-    ]
-    if not policies or any(p and not _narrowing(guard.policy, _with_target(view, p), now) for p in policies):
+    if not (writers := _writers(view, status)):
         return status
+    for service, data in writers:
+        policy = None if data.omission is Omission.EXCLUDED else service.spec.backup
+        if policy and not _narrowing(guard.policy, _recorded(view, policy, data.exclude), now):
+            return status  # its backups continue under another name, or wait for a node
     if _is_reported(view, status, by_admin):
         guard = _held(guard, "the backups were turned off")
     return replace(status, guard=replace(guard, is_off=True))
+
+
+def _writers(view: StoreView, status: BackupStatus) -> list[tuple[Service, WrittenData]]:
+    services = view.find(SERVICES, "stack", status.stack)
+    return [(s, data) for s in services for data in written_data(view, s) if data.source == _source(status)]
 
 
 def _narrowing(old: BackupPolicy, new: BackupPolicy, now: float) -> str:
@@ -299,9 +308,10 @@ def _outlasts(keep_s: float, other_s: float) -> bool:
     return longest((keep_s, other_s)) == keep_s
 
 
-def _with_target(view: StoreView, policy: BackupPolicy) -> BackupPolicy:
+def _recorded(view: StoreView, policy: BackupPolicy, exclude: tuple[str, ...]) -> BackupPolicy:
+    """Return a policy as a guard records it: with its target's name, and the patterns that apply to one volume."""
     target = find_target(view, policy.target)
-    return policy if target is None else replace(policy, target=target.name)
+    return replace(policy, target=policy.target if target is None else target.name, exclude=exclude)
 
 
 def _source(status: BackupStatus) -> str:

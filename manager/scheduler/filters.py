@@ -12,7 +12,7 @@ from swarmpy.manager.policy import pending_reasons
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
 from swarmpy.model.cluster.constraints import SERVICE, Constraint, matches, parse, spread_key
-from swarmpy.model.cluster.version_order import is_earlier_release
+from swarmpy.model.cluster.node import runs_last_release
 from swarmpy.model.placement.required_capabilities import (
     blocking_faults,
     explain_missing_capabilities,
@@ -127,7 +127,7 @@ def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
     """Check that the node's swarmpy is recent enough, and that the other programs which the task needs work."""
     if info.node.description.is_outdated:
         return _OUTDATED
-    if requirements.is_confined and is_earlier_release(info.node.description.engine_version):
+    if requirements.is_confined and runs_last_release(info.node):
         return _OUTDATED  # COMPAT(0.10.0): a node of 0.8.0 would not confine the task
     faults = info.node.description.program_faults
     if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):

@@ -22,7 +22,7 @@ from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, STACK, initial_spec
-from tests.sim.test_backups import ACCESS, BackupWorld
+from tests.sim.test_backups import ACCESS, WAL, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
 from tests.support.store import put
@@ -179,6 +179,17 @@ async def test_an_admins_narrowing_needs_no_acceptance(world, change):
     await world.set_policy(DEPLOYER, LONG)
     await world.set_policy(ADMIN, NARROWER[change])
     assert not await world.narrowings()
+
+
+@pytest.mark.parametrize("caller", [ADMIN, DEPLOYER])
+@scenario
+async def test_excluding_a_mount_narrows_only_that_volumes_backups(world, caller):
+    await world.mount(WAL)
+    await world.begin()
+    await world.set_policy(DEPLOYER, LONG)
+    await world.set_policy(caller, replace(LONG, exclude=(WAL.target,)))
+    summaries = [issue.summary for issue in await world.cluster.issues()]
+    assert summaries == [f"a deployer has narrowed the backups of volume {WAL.source}"] * (caller is DEPLOYER)
 
 
 @scenario

@@ -14,8 +14,7 @@ from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.access.audit import AuditTarget
 from swarmpy.model.access.users import Role
-from swarmpy.model.cluster.node import Node
-from swarmpy.model.cluster.version_order import is_earlier_release
+from swarmpy.model.cluster.node import Node, runs_last_release
 from swarmpy.rpc.policy import PACKAGE
 
 STACK_VOLUME_CALLS: Final = (f"{PACKAGE}Volumes/ListOfStack", f"{PACKAGE}Volumes/RemoveOfStack")
@@ -40,7 +39,7 @@ def authorize_stack_volume_call(view: StoreView, method: str, data: bytes, node:
         raise caller.denied("remove a stack's volumes", Role.DEPLOYER, request.stack)
     # COMPAT(0.10.0): a node of 0.8.0 deletes the volume instead of setting it aside.
     is_protected = method.endswith("/RemoveOfStack") and cluster_level(view) >= features.PROTECTIONS
-    if is_protected and is_earlier_release(node.description.engine_version):
+    if is_protected and (runs_last_release(node) or node.description.is_outdated):
         raise SwarmError(
             Code.PERMISSION_DENIED,
             f"node {node.name} runs an earlier release, which would delete volume {request.name} for good: ask an "

@@ -19,8 +19,3 @@ def version_key(version: str) -> tuple[int, ...]:
 def is_outdated_release(version: str) -> bool:
     """Return whether a release is too old to run in a swarm with this one."""
     return version_key(version) < version_key(LAST_RELEASE)
-
-
-def is_earlier_release(version: str) -> bool:
-    """Return whether a node's release is the last one or older, and so lacks what this release has added."""
-    return version_key(version)[:2] <= version_key(LAST_RELEASE)[:2]

@@ -31,7 +31,7 @@ class BackupGuard(Model, frozen=True):
     """The settings with which a volume was last backed up, and the holds on its backups, oldest first.
 
     Attributes:
-        policy: those settings, with the name of the target filled in.
+        policy: those settings, with the target's name, and with the `exclude` patterns that apply to this volume.
         is_off: the volume has been in use without backups since, and that change has been handled.
         is_extra: a user who is not an admin has requested the next backup.
     """
