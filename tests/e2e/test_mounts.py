@@ -112,6 +112,7 @@ async def test_rm_keeps_an_anonymous_volume_of_an_earlier_release(docker: Docker
 async def test_anonymous_volume_is_removed_with_its_task_unless_in_use(docker: Docker) -> None:
     await docker.node.cli("swarm", "init")
     flags = "--no-resolve-image --replicas 2 --stop-grace-period 0s --update-monitor 1ms --mount dst=/data"
+    flags += " --volume-affinity none"  # otherwise the volumes would be kept
     await docker.node.cli("service", "create", "--name", "db", *flags.split(), "box", "sleep", "1000")
     tasks = (await docker("ps -q -f name=db.")).out.split()
     used, unused = [await volume_of(docker, task) for task in tasks]
