@@ -83,9 +83,10 @@ async def restorable_points(
     if any(point.stamp is None or point.stamp.owner != identity for point in points):
         own = without_other_swarms(points, await calls.list_records(repository_access(access)), identity)
     trusted = [point for point in own if not (point.shrunk_from_bytes or point.is_rejected)]
-    if (status := view.get(BACKUPS, volume)) and status.latest in trusted and status.latest and not status.latest.stamp:
+    known = status.latest if (status := view.get(BACKUPS, volume)) else None
+    if known is not None and known.stamp is None and known in trusted:
         # Without stamps, only the status shows that a backup which is dated in the future was not made last.
-        trusted = [point for point in trusted if point == status.latest or point.stamp or not point.is_dated_after(now)]
+        trusted = [point for point in trusted if point == known or point.stamp or not point.is_dated_after(now)]
     if points and not trusted:
         fix = f"to restore anyway, name a backup from `swarmpy backup ls {volume}` with --backup"
         raise precondition(

@@ -14,6 +14,7 @@ import os
 import statistics
 import subprocess
 import sys
+from collections.abc import Awaitable, Callable
 from typing import Final
 
 from msgspec.structs import replace
@@ -47,7 +48,7 @@ async def measure(megabytes: int, small_files: int) -> None:
         password = repository_access(TargetAccess(url=str(target), recovery_key=key), VOLUME).password
         variables = {"PATH": os.environ["PATH"], "HOME": str(swarm.root), "RESTIC_PASSWORD": password}
         dump = ("restic", f"--repo={target}/volume-{VOLUME}", "dump", "--tag=backup", "latest", "/_data/wanted")
-        work = {
+        work: dict[str, Callable[[], Awaitable[object]]] = {
             "restic dump": lambda: asyncio.to_thread(
                 subprocess.run, [*dump, f"--target={wanted}"], env=variables, check=True, capture_output=True
             ),
