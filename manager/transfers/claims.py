@@ -62,9 +62,9 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
 
     A slot counts as having shared the data if it ran on the same node as the slots that still have the data, or if it
     is in their volume group. A slot is left out if its own settings keep it off the old or the new node, since it is
-    then apart on purpose.
+    then apart on purpose. So are all slots for a directory or a node's copy, since other nodes have their own.
     """
-    if transfer.kind is not TransferKind.RESTORE or not transfer.old_node_id:
+    if transfer.kind is not TransferKind.RESTORE or not transfer.old_node_id or transfer.restores_node_data:
         return set()
     claims, current = claims_on(view, transfer.volumes), current_claims(view, transfer.volumes)
     users = [user for user in volume_users(view, transfer.volumes) if user.task.node_id]

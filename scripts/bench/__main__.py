@@ -53,6 +53,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "archive": {"wrk": "wrk", "nginx": "nginx-light", "haproxy": "haproxy", "taskset": "util-linux"},
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "backup": {"busybox": "busybox-static", "restic": "restic"},
+    "backup_pause": {"restic": "restic"},
     "backup_file": {"busybox": "busybox-static", "restic": "restic"},
     "build": {"busybox": "busybox-static", "buildah": "buildah"},
     "deploy": {"busybox": "busybox-static", "buildah": "buildah", "docker-registry": "docker-registry"},

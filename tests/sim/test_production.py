@@ -15,6 +15,7 @@ from tests.sim.production.bugs import BUGS
 from tests.sim.production.exemptions import EXEMPT_METHODS, writing_methods
 from tests.sim.production.simulation import (
     COPY_SEEDS,
+    DIRECTORY_BACKUP_SEEDS,
     DIRECTORY_SEEDS,
     FIRST_CUT_SEED,
     FIRST_OUTAGE_SEED,
@@ -38,6 +39,7 @@ FIXED_SEEDS = (
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 15),
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 6),
     *DIRECTORY_SEEDS[:4],
+    *DIRECTORY_BACKUP_SEEDS[:2],
     *COPY_SEEDS[:6],
     *HEALTH_SEEDS[:4],
     *SICK_SEEDS[:3],
@@ -47,6 +49,7 @@ SOAK_SEEDS = (
     *range(FIRST_CUT_SEED + 100),
     *range(FIRST_OUTAGE_SEED, FIRST_OUTAGE_SEED + 400),
     *DIRECTORY_SEEDS[:100],
+    *DIRECTORY_BACKUP_SEEDS[:50],
     *COPY_SEEDS[:100],
     *HEALTH_SEEDS[:100],
     *SICK_SEEDS[:100],

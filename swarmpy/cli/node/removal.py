@@ -23,7 +23,9 @@ async def removal_effects(client: Client, node_id: str, *, with_data: bool) -> l
         raise precondition(message) from error
     effects = list(await client.nodes.impact(node_id))
     volumes = (await client.nodes.drain_impact(node_id)).volumes
-    latest = {status.volume: status.latest for status in await client.backups.list()}
+    statuses = sorted(await client.backups.list(), key=lambda status: bool(status.schedule))
+    own = (status for status in statuses if not status.source or status.node == node.name)
+    latest = {status.source or status.volume: status.latest for status in own}
     fate = "will be deleted" if with_data else "stays on its host's disk, outside the swarm"
     for volume in volumes:
         point = latest.get(volume)

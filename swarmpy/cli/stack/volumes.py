@@ -85,15 +85,15 @@ def _used_volumes(session: Session, stacks: Collection[str]) -> list[str]:
     """Return the volumes that the stacks' replicas have written to. The list of backups has all of them."""
     statuses = session.run(lambda client: client.backups.list())
     in_use = (status for status in statuses if status.stack in stacks and (status.schedule or not status.latest))
-    return sorted({status.volume for status in in_use if is_volume_name(status.volume)})
+    return sorted(filter(is_volume_name, {status.source or status.volume for status in in_use if status.node}))
 
 
 async def _name_backups(session: Session, client: Client, stacks: Collection[str], kept: Collection[str]) -> None:
     """Name the backups that outlive the stacks' volumes, since they still hold the data."""
     for status in await client.backups.list():
-        if status.stack in stacks and status.latest is not None and status.volume not in kept:
+        if status.stack in stacks and status.latest is not None and (status.source or status.volume) not in kept:
             session.warn(
-                f"Keeping the backups of volume {status.volume} in {status.target}. To delete them, an admin runs "
+                f"Keeping the backups of {status.label} in {status.target}. To delete them, an admin runs "
                 f"`swarmpy backup rm {status.volume}`."
             )
 

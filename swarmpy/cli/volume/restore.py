@@ -152,7 +152,8 @@ async def _preview(session: Session, client: Client, volumes: Sequence[str], opt
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True)
     ]
     statuses = () if options["backup"] or options["at"] else await client.backups.list()
-    shrunk = (status.volume for status in statuses if status.id in transfer.volumes and status.shrinkage)
+    saved = {backup.volume for backup in transfer.backups}
+    shrunk = (status.name for status in statuses if status.id in saved and status.shrinkage)
     effects += (
         f"the newest backups of {volume} are skipped, since they have shrunk: see --backup" for volume in shrunk
     )

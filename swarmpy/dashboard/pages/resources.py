@@ -29,6 +29,7 @@ _BACKUP_COLORS: Final = {
     BackupState.RUNNING: BadgeColor.BUSY,
     BackupState.SCHEDULED: BadgeColor.BUSY,
     BackupState.NONE: BadgeColor.WARN,
+    BackupState.LEFT_OUT: BadgeColor.WARN,
     BackupState.NOT_SCHEDULED: BadgeColor.IDLE,
 }
 _TRANSFER_COLORS: Final = {"completed": BadgeColor.GOOD, "canceled": BadgeColor.IDLE, "failed": BadgeColor.BAD}

@@ -22,6 +22,7 @@ from tests.sim.production.cuts import Cuts
 from tests.sim.production.data_operations import DataOperations
 from tests.sim.production.data_rules import DataObserver
 from tests.sim.production.directories import Directories, DirectoryObserver
+from tests.sim.production.directory_backups import DirectoryBackups, RestoreObserver
 from tests.sim.production.domains import Domains
 from tests.sim.production.ending import Ending, Remedies
 from tests.sim.production.failing_checks import FailingChecks
@@ -57,6 +58,8 @@ FIRST_STACK_SEED = 20_000
 STACK_DEPLOYS = 5
 DIRECTORY_SEEDS = range(50_000, 51_000)
 """These seeds have the services of `directories.py` instead."""
+DIRECTORY_BACKUP_SEEDS = DIRECTORY_SEEDS[500:]
+"""These of them also back up and restore a directory."""
 COPY_SEEDS = range(60_000, 61_000)
 """These seeds have the services and the faults of `copies.py` instead."""
 HEALTH_SEEDS = range(70_000, 71_000)
@@ -86,6 +89,8 @@ def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
     with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
         if seed in HEALTH_SEEDS:
             return runner.run(_simulate_failing_checks(seed, needed))
+        if seed in DIRECTORY_BACKUP_SEEDS:
+            return runner.run(_simulate_steps(seed, DirectoryBackups, RestoreObserver))
         if seed in DIRECTORY_SEEDS:
             return runner.run(_simulate_steps(seed, Directories, DirectoryObserver))
         if seed in COPY_SEEDS:
