@@ -17,10 +17,11 @@ from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import features
+from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, WRITABLE_ARCHIVE, archives, split_payload_id
 from swarmpy.model.spec.service_spec import FileReference
 from swarmpy.model.states import TaskState, VolumeAffinity
-from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.mounts import is_single_replica, local_mounts
 from swarmpy.model.storage.sent_directories import ROOT_LABEL, SentDirectory, is_within, with_sent_volumes
 from swarmpy.model.storage.unsaved_files import MAX_PATH_LENGTH
 from swarmpy.model.storage.volume_copy import VolumeReport
@@ -70,6 +71,9 @@ def _describe(view: StoreView, service: Service, version: ServiceVersion) -> Ite
             read_only=parts[0].mode != WRITABLE_ARCHIVE,
             modified_at=_modification_time(view, service, version, parts),
         )
+        if held := next((old for old in service.sent_directories if old.is_held and old.target == target), None):
+            # The directory or the stack file may have moved. Another volume would hide the data.
+            directory = directory if directory.root else replace(directory, path=held.path, root=held.root)
         if not directory.root and service.stack:
             directory = replace(directory, root=_choose_root(view, service, directory, labels.get(ROOT_LABEL, "")))
         yield directory
@@ -131,6 +135,9 @@ def _with_data(
         # A new service, also after `stack rm`, starts where the data is.
         claimed = {claim.node_id for claim in claims_by(view, "volume", volume) if claim.has_data}
         is_with_data = bool(claimed) and not nodes and not service.sent_directories
+    # A backup policy can have no other purpose, and a restore needs the mount before the volume has data.
+    is_backed_up = spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not local_mounts(spec.task)
+    is_with_data |= is_backed_up and is_single_replica(spec) and not directory.read_only
     is_held = known.is_held or (is_with_data and not spec.mode.kind.is_global)
     is_acknowledged = known.is_acknowledged and is_held == known.is_held
     return replace(directory, written=written, is_held=is_held, is_acknowledged=is_acknowledged)

@@ -62,6 +62,12 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "install": {"sshd": "openssh-server"},
     "kept_files": {"busybox": "busybox-static", "dockerd": "docker.io", "docker-compose": "docker-compose"},
+    "sent_writes": {
+        "busybox": "busybox-static",
+        "dockerd": "docker.io",
+        "docker-compose": "docker-compose",
+        "rsync": "rsync",
+    },
     "lost_worker": {"nginx": "nginx-light", "haproxy": "haproxy"},
     "mesh_conversion": {"nginx": "nginx-light", "haproxy": "haproxy", "wg": "wireguard-tools"},
     "lossy_links": {"nft": "nftables"},

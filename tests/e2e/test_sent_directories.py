@@ -11,7 +11,12 @@ import tarfile
 import pytest
 import pytest_asyncio
 
+from scripts.cluster import ROOT
 from scripts.cluster.polling import until
+from swarmpy.model import features
+from swarmpy.model.storage.sent_directories import SentDirectory
+from swarmpy.security.recovery_key import new_recovery_key
+from tests.e2e.test_upgrade import start_on
 from tests.support.builders import commit_all
 from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
 from tests.support.projects import write_files
@@ -172,3 +177,48 @@ async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(
 
     (task,) = await until(restarted, what="the replica has restarted")
     assert shell(swarm, task, "cat /www/*") == "1abc"
+
+
+@pytest.mark.needs("restic")
+async def test_a_backup_restores_uploads_and_settings(swarm, tmp_path):
+    web = {"volumes": ["./site:/www"], "x-swarmpy": {"backup": {}}}
+    files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1", "site/settings": "default"})
+    add = ("backup", "target", "add", "--recovery-key-file=-", "main", str(tmp_path / "target"))
+    await swarm.manager.cli(*add, stdin=new_recovery_key(os.urandom).encode())
+    await run(f"{DEPLOY} compose.yaml wiki")
+    (task,) = await swarm.running("wiki_web", 1)
+    shell(swarm, task, "printf saved >/www/settings; printf photo >/www/upload")
+    await run("backup run wiki_web")
+    shell(swarm, task, "rm /www/upload")
+    write_files(files, {"site/page": "2"})
+    await run(f"{DEPLOY} compose.yaml wiki")
+
+    await run(f"volume restore --yes {SentDirectory('/www', './site', './site').volume('wiki')}")
+    (task,) = await swarm.running("wiki_web", 1)
+    assert shell(swarm, task, "cat /www/*") == "2savedphoto"
+
+
+async def test_the_first_deploy_after_an_upgrade_keeps_what_a_running_task_wrote(tmp_path, monkeypatch):
+    monkeypatch.setenv(features.LEVEL_ENV_VAR, str(features.LAST_LEVEL))
+    async with swarm_with_user_port(1) as swarm:
+        web = {"volumes": ["./site:/www", "./app.cfg:/app.cfg"]}
+        files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1", "app.cfg": "default"})
+        await run(f"{DEPLOY} compose.yaml shop")
+        (task,) = await swarm.running("shop_web", 1)
+        shell(swarm, task, "printf a >/www/upload-a; printf saved >/app.cfg")
+
+        del swarm.manager.environ[features.LEVEL_ENV_VAR]
+        await start_on(swarm.manager, ROOT)
+
+        async def is_held():
+            directories = (await swarm.client.services.get("shop_web")).service.sent_directories
+            return [directory.is_held for directory in directories] == [True, True]
+
+        await until(is_held, what="the task's copies are in volumes")
+        await run(f"{DEPLOY} compose.yaml shop")
+        assert [one.id for one in await swarm.running("shop_web", 1)] == [task.id]
+        shell(swarm, task, "printf b >/www/upload-b")
+        write_files(files, {"site/page": "2"})
+        assert "rescued" not in await run(f"{DEPLOY} compose.yaml shop")
+        assert shell(swarm, (await swarm.running("shop_web", 1))[0], "cat /www/* /app.cfg") == "2absaved"
+        assert [volume for volume in await swarm.client.volumes.list() if "rescued" in volume.name] == []

@@ -7,7 +7,7 @@ import tempfile
 from hashlib import sha256
 from pathlib import Path
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
@@ -42,6 +42,7 @@ class FakeFiles(dict):
         return path.endswith(".db")
 
 
+@settings(max_examples=max(300, settings.default.max_examples))
 @given(versions(["1", "2"]), versions(["1", "2"]), versions(["1", "2", "task"]))
 def test_a_merge_keeps_or_rescues_every_change(old_files, new_files, found_files):
     old, new, found = contents(old_files), contents(new_files), FakeFiles(contents(found_files))

@@ -25,10 +25,10 @@ from swarmpy.linux.proc import boot_id
 from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.sent_directories import SENT_VOLUME_LABEL, SentDirectory
-from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL
 from swarmpy.model.storage.written_files import StartPeriod
 from swarmpy.model.workload.helper_services import helped_name
-from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.aio.cancellation import race, run_to_completion
 from swarmpy.util.archive.file_tree import TreeEntry
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.files import sync_file_system
@@ -47,7 +47,7 @@ from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.trees import WritableTree
 from swarmpy.worker.volume.catalog import VolumeCatalog
-from swarmpy.worker.volume.sent.manifest import Access, Archive, Manifest
+from swarmpy.worker.volume.sent.manifest import Access, Archive
 from swarmpy.worker.volume.sent.tree import Tree
 from swarmpy.worker.volume.sent.volume import REPLACED_DIR, SentVolume
 from swarmpy.worker.volume.store import Volume
@@ -59,6 +59,7 @@ SEARCH_INTERVAL_S: Final = 1.0
 """How often a directory is searched until it has data. A drain within that time could leave the first file behind."""
 SLOW_SEARCH_INTERVAL_S: Final = 30.0
 SYNC_INTERVAL_S: Final = 0.25
+FLUSH_DELAY_S: Final = 5.0
 SEARCH_CPU_SHARE: Final = 0.01
 SYNC_CPU_SHARE: Final = 0.05
 UNUSED_TREE_S: Final = 300.0
@@ -102,6 +103,7 @@ class SentFiles:
         self._catalog, self._subpaths, self._payloads, self._unsaved = catalog, subpaths, payloads, unsaved
         self._directories, self._tasks, self._processes, self._clock = directories, tasks, processes, clock
         self._volumes: dict[str, _OpenVolume] = {}
+        self._has_attached, self._has_merged = asyncio.Event(), asyncio.Event()
 
     def mounts(self, task: Assignment) -> tuple[BindMountSpec, ...]:
         """Return the mounts of a task's directories. Their sources exist only after `attach`."""
@@ -129,6 +131,9 @@ class SentFiles:
                 subpath = await _run(trees.attach, task.id, self._archive(task, directory), live)
                 await self._subpaths.acquire(data_dir, subpath, task.id, directory.target)
                 warnings += await self._rescue(task, name, directory)
+                self._volumes[name].search_at_s = self._clock.monotonic() + SEARCH_INTERVAL_S
+            self._has_attached.set()
+            self._has_merged.set()
         mounts = [
             TmpfsMountSpec(mount["destination"], ())
             if mount["type"] == "tmpfs"
@@ -170,8 +175,12 @@ class SentFiles:
         listed = await asyncio.to_thread(self._catalog.local.list)
         for name in (volume.name for volume in listed if SENT_VOLUME_LABEL in volume.labels):
             self._volumes.setdefault(name, _OpenVolume())
-        while True:
-            await self._clock.sleep(await self.maintain())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._flush_merges())
+            while True:
+                self._has_attached.clear()
+                interval_s = await self.maintain()
+                await race(self._has_attached.wait(), self._clock.sleep(interval_s))
 
     async def maintain(self) -> float:
         """Do the work that is due. Return the seconds until the next call."""
@@ -182,8 +191,6 @@ class SentFiles:
                 named.add(name)
                 if self._subpaths.path(task.id, directory.target).exists() or self._private_copy(task, directory):
                     active[name] = task, directory
-                elif not task.must_stop:
-                    interval_s = SEARCH_INTERVAL_S
         for name in sorted(active.keys() | self._volumes.keys() - named):
             try:
                 if name in active:
@@ -209,19 +216,25 @@ class SentFiles:
                 if trees.is_forked and now_s >= state.retire_at_s and (live := await self._live_tasks(trees)):
                     await _run(trees.retire_unused, live)
                     await self._rescue(task, name, directory)
-                unflushed = trees.unflushed()
-            if unflushed:
-                await self._flush(task, name, directory, unflushed)
         return SYNC_INTERVAL_S if is_forked else SEARCH_INTERVAL_S
 
-    async def _flush(self, task: Assignment, name: str, directory: SentDirectory, unflushed: list[Manifest]) -> None:
-        """Wait for the disk without holding the volume's lock, since that can take seconds."""
-        try:
-            await run_tree_operation(sync_file_system, self._catalog.local.data_dir(name))
-        except OSError as error:
-            raise disk_error(self._catalog.local.data_dir(name), error) from error
-        async with self._open(task, name, directory) as trees:
-            await _run(trees.mark_flushed, unflushed)
+    async def _flush_merges(self) -> None:
+        """Record when merged files are on disk. That can take seconds, so neither a start nor a search waits for it."""
+        while True:
+            await self._has_merged.wait()
+            self._has_merged.clear()
+            await self._clock.sleep(FLUSH_DELAY_S)
+            for name, state in list(self._volumes.items()):
+                async with state.lock:
+                    unflushed = state.trees.unflushed() if state.trees is not None else []
+                try:
+                    if unflushed:
+                        await run_tree_operation(sync_file_system, self._catalog.local.data_dir(name))
+                        async with state.lock:
+                            if state.trees is not None:
+                                await _run(state.trees.mark_flushed, unflushed)
+                except OSError as error:  # the next boot checks the files instead
+                    _log.warning("sent_directory_not_flushed", volume=name, error=error.strerror)
 
     async def _forget(self, name: str) -> None:
         """Close a volume that no task names, and remove it if it has only the project's files and no claim."""
@@ -239,7 +252,8 @@ class SentFiles:
     async def _open(self, task: Assignment, name: str, directory: SentDirectory) -> AsyncIterator[SentVolume]:
         """Lock a volume, creating it if needed, and report its data afterwards."""
         state, store = self._volumes.setdefault(name, _OpenVolume()), self._catalog.local
-        labels = {STACK_LABEL: task.version.labels[STACK_LABEL], SENT_VOLUME_LABEL: directory.root}
+        stack = task.version.labels[STACK_LABEL]
+        labels = {STACK_LABEL: stack, OWNER_LABEL: stack, SENT_VOLUME_LABEL: directory.root}
         async with state.lock:
             volume = await self._catalog.provide(Volume(name=name, labels=labels, driver=LOCAL))
             if volume.options:

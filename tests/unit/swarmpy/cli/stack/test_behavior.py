@@ -99,7 +99,7 @@ async def test_plan_has_a_row_for_each_service(project):
             "Data",
             "nothing; loses writes to /data",
         ),
-        ("image: x, volumes: ['./app.conf:/app']", "Data", "nothing; loses writes to /app"),
+        ("image: x, volumes: ['./app.conf:/app']", "Data", "/app"),
         ("image: x, volumes: ['memory:/m']", "Data", "nothing; loses writes to /m"),
         ("image: x, volumes: ['nfs:/n', 'plugin:/p']", "Data", "/n, /p"),
         (f"{DB}, {PREFER}", "Failover", "moves without its local data"),

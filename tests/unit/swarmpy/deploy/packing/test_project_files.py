@@ -134,10 +134,10 @@ def test_a_writable_mount_that_may_be_meant_for_data_is_refused(root, files, cau
         assert read(root, "data", read_only=True).remarks in ((), [])
 
 
-def test_data_among_source_files_is_named(root):
+def test_a_database_among_source_files_is_sent(root):
     commit_all(write_files(root, {"db.sqlite3": SQLITE, "a-zone.db": "@ IN SOA"}))
-    (remark,) = read(root, ".").remarks
-    assert remark.startswith("has db.sqlite3, whose changes will not last")
+    files = read(root, ".")
+    assert b"db.sqlite3" in [entry.path for entry in files.entries] and not files.remarks
 
 
 def test_a_writable_directory_needs_git(root):
