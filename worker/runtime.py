@@ -265,6 +265,7 @@ class TaskRuntime:
                 group.create_task(keep_reserve(self._node_file.reserve_bytes, self.runner, self.cgroups, self._clock))
                 group.create_task(self.logs.run())
                 group.create_task(self.logs.archive.run())
+                group.create_task(self.logs.requests.run())
                 if self.networks is not None:
                     group.create_task(self.names.run())
                     group.create_task(self.networks.run())

@@ -29,6 +29,7 @@ from swarmpy.manager.api.logs import (
     resolve_current,
     with_node_names,
 )
+from swarmpy.manager.api.request_search import no_such_route, request_log_warnings, resolve_requests
 from swarmpy.manager.api.resolve import find_task, full_name_hint
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.interface import ApiStore
@@ -74,6 +75,29 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         self._random_bytes = random_bytes
 
     async def SearchLogs(self, request: pb.SearchLogsRequest, context: Any) -> AsyncIterator[pb.SearchLogsResponse]:  # noqa: N802  # gRPC's name
+        is_for_routes = request.HasField("requests")
+        async with aclosing(self._search_requests(request) if is_for_routes else self._search_tasks(request)) as found:
+            async for response in found:
+                yield response
+
+    async def _search_requests(self, request: pb.SearchLogsRequest) -> AsyncGenerator[pb.SearchLogsResponse]:
+        view, query, started_at = self._store.view(), _to_query(request), self._clock.now()
+        wanted, exists = resolve_requests(view, request)
+        message = _to_node_request(new_id(self._random_bytes), LogSelector(grants=_grants(), requests=wanted), query)
+        results = [NodeResult(node, self._clock) for node in sorted(view.all(NODES), key=lambda node: node.name)]
+        yield pb.SearchLogsResponse(warnings=request_log_warnings(view))
+        with ExitStack() as open_requests:
+            async with asyncio.TaskGroup() as group:
+                for result in results:
+                    group.create_task(result.start(message, self._get_requests, open_requests))
+            if not (exists or any(result.task_count or result.problem for result in results)):
+                raise no_such_route(wanted)
+            async with aclosing(self._stored_lines(results, query.last)) as responses:
+                async for response in responses:
+                    yield response
+        yield pb.SearchLogsResponse(missing=_missing(results), caught_up_at=started_at)
+
+    async def _search_tasks(self, request: pb.SearchLogsRequest) -> AsyncGenerator[pb.SearchLogsResponse]:
         view, current_only = self._store.view(), request.current_only
         subject = resolve_current(view, request.ref) if current_only else _resolve(view, request.ref, request.stack)
         query, started_at = _to_query(request), self._clock.now()
@@ -131,7 +155,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
     ) -> list[NodeResult]:
         """Start a search or, without a query, a purge on the nodes, and wait for the first result of each."""
         view, request_id = self._store.view(), new_id(self._random_bytes)
-        grants = tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
+        grants = _grants()
         task_ids: defaultdict[str, set[str]] = defaultdict(set)
         for task in subject.tasks(view):
             task_ids[task.node_id].add(task.id)
@@ -208,6 +232,10 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
             nodes = (view.get(NODES, node_id) for node_id in {task.node_id for task in page.tasks.values()})
             page.node_names.update((node.id, node.name) for node in nodes if node is not None)
             yield pb.SearchLogsResponse(page=msgspec.msgpack.encode(page))
+
+
+def _grants() -> tuple[Grant, ...]:
+    return tuple(Grant(grant.role, grant.stacks) for grant in current_caller().grants)
 
 
 def _resolve(view: StoreView, ref: str, stack: str) -> LogSubject:

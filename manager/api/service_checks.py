@@ -14,6 +14,7 @@ from swarmpy.manager.policy.network_requirements import required_capabilities_by
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
+from swarmpy.model import features
 from swarmpy.model.cluster.firewall import exposes_database
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.deploys.required_levels import required_levels
@@ -54,8 +55,19 @@ def resolve_attachments(view: StoreView, networks: tuple[NetworkAttachment, ...]
 
 def check_feature_levels(view: StoreView, spec: ServiceSpec) -> None:
     """Raise FAILED_PRECONDITION if the spec sets a field that some manager is too old to store."""
-    for feature, needed in required_levels(spec):
+    for feature, needed in required_levels(without_early_http2(view, spec)):
         require_feature_level(get_cluster(view), feature, needed)
+
+
+def without_early_http2(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
+    """Return the spec as it is stored while an upgrade is not finalized: `http2=true` then means the default.
+
+    COMPAT(0.10.0): 0.8.0 accepts that option too, and its rules prefer HTTP/2 anyway.
+    """
+    if not any(route.prefers_http2 for route in spec.routes) or get_cluster(view).feature_level > features.LAST_LEVEL:
+        return spec
+    routes = tuple(msgspec.structs.replace(route, prefers_http2=False) for route in spec.routes)
+    return msgspec.structs.replace(spec, routes=routes)
 
 
 def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> NetworkAttachment:

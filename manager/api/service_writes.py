@@ -29,7 +29,7 @@ from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
-from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks
+from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks, without_early_http2
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
@@ -98,6 +98,7 @@ def create_service(
 ) -> tuple[Service, list[str]]:
     """Create a service from an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
+    spec = without_early_http2(tx, spec)
     check_spec(tx, spec, None)
     check_image_exists(tx, spec.task.container.image)
     _check_name(tx, spec)
@@ -130,6 +131,7 @@ def update_service(
 ) -> tuple[Service, list[str]]:
     """Update a service to an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
+    spec = without_early_http2(tx, spec)
     # Updating a secret or config does not always update the jobs that use it, since that would run them. So drop a
     # job's pinned versions here, to give the job the latest data.
     wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec

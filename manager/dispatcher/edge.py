@@ -23,7 +23,7 @@ from swarmpy.manager.policy.routes import (
     serves_routes,
 )
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import CONFIGS, ISSUER_KEYS, NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import CONFIGS, ISSUER_KEYS, NODES, ROUTE_HANDOVERS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster.node import Capability, Node
@@ -55,6 +55,7 @@ _WITHOUT_ACME: Final = {
 class _Route(NamedTuple):
     service_id: str
     service_name: str
+    stack: str
     spec: RouteSpec
     htpasswd_payload: str
     auth_service_id: str
@@ -251,7 +252,9 @@ def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate
         auth = find_auth_service(view, route.forward_auth) if route.forward_auth else None
         pages = _read_page(view, route.error_page), _read_page(view, route.maintenance_page)
         resolved = (secret.payload if secret else "", auth.id if auth else "", pages, service_id in with_forward_auth)
-        yield (route.host, route.path), _Route(service_id, service_name, route, *resolved)
+        owner = view.get(SERVICES, service_id) or view.get(ROUTE_HANDOVERS, service_id)
+        stack = owner.stack if owner else ""
+        yield (route.host, route.path), _Route(service_id, service_name, stack, route, *resolved)
         if route.tls is not TlsMode.OFF:
             for host in route.hosts:
                 if (row := certificates.served(route, host)).chain_pem:
@@ -269,6 +272,7 @@ def _route_message(view: StoreView, route: _Route) -> pb.EdgeRoute:
     return pb.EdgeRoute(
         service_id=route.service_id,
         service_name=route.service_name,
+        stack=route.stack,
         spec=cast(types_pb2.RouteSpec, to_proto(route.spec)),
         htpasswd=htpasswd.decode(errors="replace"),
         auth_service_id=route.auth_service_id,

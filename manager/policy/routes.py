@@ -75,5 +75,5 @@ def affects_routes(commit: Commit) -> bool:
     return any(_routing(change.before) != _routing(change.after) for change in commit.changes_to(SERVICES))
 
 
-def _routing(service: Service | None) -> tuple[str, tuple[RouteSpec, ...]] | None:
-    return (service.name, service.spec.routes) if service is not None and service.spec.routes else None
+def _routing(service: Service | None) -> tuple[str, str, tuple[RouteSpec, ...]] | None:
+    return (service.name, service.stack, service.spec.routes) if service is not None and service.spec.routes else None

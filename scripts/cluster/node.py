@@ -224,6 +224,16 @@ class Node:
         self.start()
         await self.ready()
 
+    async def restart_daemon(self) -> None:
+        """Restart swarmpyd while the tasks and HAProxy keep running, and wait until the node responds."""
+        await self.close()
+        with self.supervisor() as supervisor:
+            supervisor.shutdown(tasks=False)
+        assert self.daemon is not None, "the node was started"
+        await asyncio.to_thread(self.daemon.wait, STOP_TIMEOUT_S)
+        self.start()
+        await self.ready()
+
     def terminate(self) -> None:
         """Ask swarmpyd to stop; `wait_stopped` waits for it."""
         self.thaw()

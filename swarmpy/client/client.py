@@ -57,6 +57,7 @@ if TYPE_CHECKING:
     from swarmpy.client.upgrades import Upgrades
     from swarmpy.client.users import Users, UserTokens
     from swarmpy.client.volumes import Volumes
+    from swarmpy.model.logs.requests import RequestFilter
     from swarmpy.model.reports.event import NodeEvent
     from swarmpy.model.workload.service import Service
 
@@ -291,6 +292,25 @@ class Client:
             after=after,
             context_since=since,
         )
+        return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
+
+    def search_requests(
+        self, wanted: RequestFilter, *, grep: str = "", since: float = 0.0, until: float = 0.0, last: int | None = None
+    ) -> AsyncGenerator[LogBatch]:
+        """Yield the failed and slow requests that nodes keep for routes, in the order in which they ended.
+
+        `KeptRequest.parse` reads a line, whose `slot` is its route. The other arguments are those of `search_logs`.
+
+        Raises:
+            SwarmError: NOT_FOUND if `wanted` names something that neither exists nor has kept requests.
+        """
+        from swarmpy.api.v1 import logs_pb2
+        from swarmpy.client.log_search import search_logs
+
+        requests = logs_pb2.RequestFilter(
+            route=wanted.route, service=wanted.service, stack=wanted.stack, kinds=wanted.kinds
+        )
+        request = logs_pb2.SearchLogsRequest(requests=requests, grep=grep, since=since, until=until, last=last)
         return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
 
     async def quote_logs(self, ref: str) -> tuple[str, ...]:

@@ -18,6 +18,7 @@ from swarmpy.dashboard.ansi import Span, mark, parse_spans
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.errors import invalid
+from swarmpy.model.logs.requests import RequestFilter, RequestKind
 from swarmpy.model.spec.pattern import parse_pattern
 
 BACKLOG_LINES: Final = 2000
@@ -35,7 +36,8 @@ class LogRequest(NamedTuple):
     """A search in the logs of the service or task `ref` or, if that is empty, in the logs of `stack`.
 
     Times have the format of the `--since` option. With `at`, the page shows the lines around that time instead of the
-    latest lines. The page marks the text that matches `highlight`.
+    latest lines. The page marks the text that matches `highlight`. With `requests`, the search is in the request logs
+    of routes instead.
     """
 
     ref: str
@@ -46,6 +48,7 @@ class LogRequest(NamedTuple):
     stderr_only: bool = False
     at: str = ""
     highlight: str = ""
+    requests: RequestFilter | None = None
 
     @classmethod
     def from_parameters(cls, parameters: Mapping[str, str]) -> Self:
@@ -54,6 +57,10 @@ class LogRequest(NamedTuple):
         grep = text if parameters.get("regex") or not text else "(?i)" + _METACHARACTER.sub(r"\\\g<0>", text)
         stack = "" if ref else parameters.get("stack", "")
         since, until, at, highlight = (parameters.get(name, "") for name in ("since", "until", "at", "highlight"))
+        if shown := parameters.get("requests"):
+            kinds = tuple(kind for kind in RequestKind if kind == shown)
+            requests = RequestFilter(parameters.get("route", ""), parameters.get("service", ""), stack, kinds)
+            return cls("", "", grep, since, until, False, at, grep or highlight, requests)
         return cls(ref, stack, grep, since, until, bool(parameters.get("stderr")), at, grep or highlight)
 
     def period(self, now: float) -> tuple[float, float, float]:
@@ -78,6 +85,8 @@ class LogRequest(NamedTuple):
     def search(
         self, state: ClusterState, since: float, until: float, *, last: int | None = None, follow: bool = False
     ) -> AsyncGenerator[LogBatch]:
+        if self.requests is not None:
+            return state.client.search_requests(self.requests, grep=self.grep, since=since, until=until, last=last)
         return state.client.search_logs(
             self.ref,
             stack=self.stack,
@@ -116,7 +125,10 @@ def format_lines(lines: Iterable[LogLine], grep: str) -> list[dict[str, Any]]:
 def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
     """Format a batch of log lines for the page. Each search result links to the surrounding lines of its task's log."""
     lines = format_lines(batch.lines, request.highlight)
-    if request.grep or request.stderr_only:
+    if request.requests is not None:
+        for shown, line in zip(lines, batch.lines, strict=True):
+            shown |= {"source": line.service, "origin": f"route {line.slot} on {line.node_name}"}
+    elif request.grep or request.stderr_only:
         for shown, line in zip(lines, batch.lines, strict=True):
             shown["context"] = logs_link(
                 service=line.service, task=line.task_id, at=repr(line.at), highlight=request.grep
@@ -164,7 +176,7 @@ async def stream_logs(
     await send({"logs": {"clear": True}})
     is_retry = False
     while True:
-        is_following = not request.until
+        is_following = not request.until and request.requests is None
         try:
             async with aclosing(_messages(state, request)) as messages:
                 async for message in messages:
@@ -203,11 +215,12 @@ async def log_file(state: ClusterState, request: LogRequest) -> AsyncGenerator[b
         async with aclosing(request.search(state, since, until)) as batches:
             async for batch in batches:
                 notes = (f"swarmpy: warning: {warning}\n".encode() for warning in _notices(batch))
-                yield b"".join((*map(_file_line, batch.lines), *notes))
+                yield b"".join((*(_file_line(line, request) for line in batch.lines), *notes))
     except SwarmError as error:
         yield f"swarmpy: this file is incomplete: {error.message}\n".encode()
 
 
-def _file_line(line: LogLine) -> bytes:
+def _file_line(line: LogLine, request: LogRequest) -> bytes:
+    source = _source(line) if request.requests is None else line.service
     at = datetime.fromtimestamp(line.at, UTC)
-    return f"{at:%Y-%m-%dT%H:%M:%S.%fZ} {_source(line)}@{line.node_name} | ".encode() + line.data + b"\n"
+    return f"{at:%Y-%m-%dT%H:%M:%S.%fZ} {source}@{line.node_name} | ".encode() + line.data + b"\n"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import sys
 from functools import partial
 from pathlib import Path
@@ -204,8 +203,8 @@ async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> Non
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("version", ["0.4.0"])  # the first release whose rules are kept
-async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_new_rules(release: Path) -> None:
+@pytest.mark.parametrize("version", ["0.8.0"])
+async def test_haproxy_is_kept_until_the_upgrade_is_finalized_and_then_hands_over(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, aiohttp.ClientSession() as session:
         node, port = cluster.manager, free_port()
         await old_cli(node, "swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
@@ -223,28 +222,32 @@ async def test_an_upgrade_cuts_no_connection_to_a_route_and_a_reboot_brings_the_
             await old_cli(node, "service", "create", *options, "--process", "--", "/bin/sh", "-c", program)
             await until(partial(serves, host), what=f"{host} is served")
 
-        async def restart() -> None:
-            await start_on(node, ROOT)
-            await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
-
         await add_service("old.test")
         config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
         old_rules = config.read_text()
-        await restart()
+        node.environ.update(OLDER)
+        await start_on(node, ROOT)
         await add_service("new.test")
+        await node.cli("service", "update", "--detach", "--route-add", "new.test:8000,http2=true", "new")
+        del node.environ[features.LEVEL_ENV_VAR]
+        await start_on(node, release)
+        await add_service("rolled-back.test")
         assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
 
-        await asyncio.to_thread(stop_without_tasks, node)
-        os.kill(pid, signal.SIGKILL)
-        await restart()
-        await until(lambda: config.read_text() != old_rules, what="the rules are replaced")
-        await until(partial(serves, "old.test"), what="the new rules serve the route")
-        assert "tune.bufsize 73728" in config.read_text(), "an upgraded swarm keeps its large headers"
+        async def is_replaced() -> bool:
+            assert await serves("old.test")
+            return node.pid("haproxy") != pid
+
+        async with asyncio.TaskGroup() as group:
+            group.create_task(start_on(node, ROOT))
+            await until(is_replaced, what="the new rules run", deadline_s=60)
+        assert await serves("new.test")
+        assert config.read_text() != old_rules
 
 
 @pytest.mark.needs("haproxy")
 @pytest.mark.parametrize("version", ["0.6.0"])
-async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_haproxy(release: Path) -> None:
+async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         node = cluster.manager
         http, https, proxy_http, proxy_https = (free_port() for _ in range(4))
@@ -258,8 +261,6 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_ha
             return [problem for status in nodes for problem in status.problems] or ["none"] if is_current else None
 
         await until(problems, what="the node serves the route")
-        config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
-        old_rules = config.read_text()
         await start_on(node, ROOT)
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
 
@@ -271,10 +272,8 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol_without_a_restart_of_ha
         await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.7", *ports)
         assert await until(problems, what="the node has the setting") == ["none"]
         assert "haproxy-proxy-protocol" in node.pids()
-        assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
-
-        await node.cli("system", "restart-haproxy")
-        await until(lambda: config.read_text() != old_rules, what="a restart brings the new rules")
+        config = (node.state_dir / "run" / haproxy.CONFIG).read_text()
+        assert "tune.bufsize 73728" in config, "an upgraded swarm keeps its large headers"
 
 
 async def old_cli(node: Node, *args: str, check: bool = True) -> Output:

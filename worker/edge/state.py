@@ -34,6 +34,8 @@ class Route(Model, frozen=True):
     auth_service_id: str = ""
     error_page: bytes = b""
     maintenance_page: bytes = b""
+    service_name: str = ""
+    stack: str = ""
 
     @property
     def auth_route(self) -> Route | None:
@@ -97,6 +99,8 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
             auth_service_id=message.auth_service_id,
             error_page=message.error_page,
             maintenance_page=message.maintenance_page,
+            service_name=message.service_name,
+            stack=message.stack,
         )
     for host in update.removed_certificates:
         certificates.pop(host, None)

@@ -31,6 +31,10 @@ class LogCatalog:
 
     async def select(self, selector: LogSelector, node_id: str) -> list[SearchedLog]:
         """Return the selected logs. `node_id` is this node's."""
+        if selector.requests is not None:
+            store = self.store.requests
+            routes = (route for route in await store.routes() if selector.selects_route(route, node_id))
+            return [SearchedLog(route.as_task(), (str(store.directory(route)),)) for route in routes]
         archive = self._archive
         found = {
             log.task.id: SearchedLog(
@@ -48,6 +52,12 @@ class LogCatalog:
     async def purge(self, task_id: str) -> int:
         """Delete what a task has logged so far, and return its size. Raises OSError."""
         return await self.store.clear(task_id) + await self._archive.purge(task_id)
+
+    async def purge_requests(self, selector: LogSelector, node_id: str) -> int:
+        """Delete the request logs of the selected service, and return their size. Raises OSError."""
+        store = self.store.requests
+        routes = [route for route in await store.routes() if selector.selects(route.as_task(), node_id)]
+        return sum([await store.purge(route) for route in routes])
 
 
 def _logged_task(task: Assignment) -> LoggedTask:

@@ -132,6 +132,7 @@ class LogFile:
         self._unchecked_bytes += len(data)
         if self._unchecked_bytes > _DISK_CHECK_BYTES:
             self._stop_growing_if_disk_is_low()
+        self._open()  # to learn the size of an existing file
         if self._size_bytes and self._size_bytes + len(data) > self._options.max_size_bytes:
             self._rotate()
         descriptor = self._open()

@@ -28,6 +28,7 @@ from swarmpy.worker.logs.error_line import MAX_LINE_BYTES, MAX_LINES, choose_err
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
+from swarmpy.worker.logs.requests import RequestLogStore
 from swarmpy.worker.logs.sending.drivers import FORWARDING_DRIVERS, LogDrivers
 from swarmpy.worker.logs.sending.sender import LogSender
 from swarmpy.worker.logs.sending.source import LogSource
@@ -180,7 +181,8 @@ class TaskLog:
 class LogStore:
     """Manages the logs under `tasks/`. A log is open while its task is prepared or running.
 
-    `archive` holds the logs of removed tasks, in the directory `logs/` next to `tasks/`.
+    `archive` holds the logs of removed tasks, in the directory `logs/` next to `tasks/`. `requests` holds the
+    logs of routes.
     """
 
     def __init__(
@@ -202,6 +204,7 @@ class LogStore:
         self.processes = processes or ForkServerClient()
         self.drivers = drivers or LogDrivers(clock, random.Random())
         self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
+        self.requests = RequestLogStore(tasks_directory.with_name("requests"), lambda: self.archive.settings, clock)
         self._thread = thread or LogWriteThread()
         self._tasks = tasks_directory
         self._clock = clock

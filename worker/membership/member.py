@@ -115,7 +115,14 @@ class ClusterComponents:
             self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
         )
         self.edge = RouteUpdateForwarder(
-            node_env, self.endpoints, self._report_edge, clock, runtime.programs, runtime.mesh
+            node_env,
+            self.endpoints,
+            self._report_edge,
+            clock,
+            runtime.programs,
+            runtime.mesh,
+            identity.node_id,
+            runtime.logs.requests,
         )
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)

@@ -31,7 +31,10 @@ from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
 if TYPE_CHECKING:
     from swarmpy.worker.edge.controller import EdgeController
     from swarmpy.worker.edge.process import HaproxyProcess
+    from swarmpy.worker.edge.request_log import RequestLogReader
+    from swarmpy.worker.edge.state import EdgeState
     from swarmpy.worker.edge.traffic import RouteTraffic
+    from swarmpy.worker.logs.requests import RequestLogStore
     from swarmpy.worker.network.mesh.controller import MeshController
 
 log = structlog.get_logger()
@@ -54,7 +57,11 @@ class RouteUpdateForwarder:
         clock: Clock,
         programs: ProgramMonitor,
         mesh: MeshController,
+        node_id: str,
+        requests: RequestLogStore,
     ) -> None:
+        self._node_id, self._requests = node_id, requests
+        self._request_reader: RequestLogReader | None = None
         self._mesh = mesh
         self._programs = programs
         self._node_env = node_env
@@ -62,7 +69,7 @@ class RouteUpdateForwarder:
         self._report = report
         self._clock = clock
         self._controllers: list[EdgeController] = []
-        self._unstarted: asyncio.Queue[EdgeController] = asyncio.Queue(2)
+        self._unstarted: asyncio.Queue[EdgeController | RequestLogReader] = asyncio.Queue(3)
         if _has_served_routes(node_env.state_dir):
             self._add_controller(proxy_protocol=False)
             self._share_state(revision=0)
@@ -82,8 +89,7 @@ class RouteUpdateForwarder:
         """Run the controllers, once they exist, until cancelled."""
         async with asyncio.TaskGroup() as group:
             while True:
-                controller = await self._unstarted.get()
-                group.create_task(controller.run())
+                group.create_task((await self._unstarted.get()).run())
 
     def put(self, update: edge_pb2.EdgeUpdate) -> None:
         if update.routes and not self._controllers:
@@ -141,18 +147,28 @@ class RouteUpdateForwarder:
         self._report(status)
 
     def _share_state(self, revision: int) -> None:
-        """Pass the routes to the second controller, which serves the PROXY protocol ports.
+        """Pass the routes to the request log, and to the second controller, which serves the PROXY protocol ports.
 
         The second controller is created only if there are such ports to open, or its HAProxy is left over and must be
         stopped.
         """
         if (state := self._controllers[0].state) is None:
             return
+        self._read_requests(state)
         config = self._node_env.state_dir / "run" / haproxy.PROXY_PROTOCOL_CONFIG
         if len(self._controllers) == 1 and (state.settings.proxy_protocol.sources or config.exists()):
             self._add_controller(proxy_protocol=True)
         for controller in self._controllers[1:]:
             controller.set_state(state, revision)
+
+    def _read_requests(self, state: EdgeState) -> None:
+        from swarmpy.worker.edge.request_log import RequestLogReader
+
+        if self._request_reader is None:
+            fifo = self._node_env.state_dir / "run" / haproxy.REQUESTS
+            self._request_reader = RequestLogReader(fifo, self._node_id, self._requests.append, self._clock)
+            self._unstarted.put_nowait(self._request_reader)
+        self._request_reader.set_state(state)
 
     def _add_controller(self, *, proxy_protocol: bool) -> None:
         from swarmpy.worker.edge.controller import EdgeController

@@ -137,5 +137,6 @@ class SessionLogRequests:
     async def _purge(self, selector: LogSelector) -> pb.LogReply:
         logs = await self._catalog.select(selector, self._node_id)
         sizes = [await self._catalog.purge(log.task.id) for log in logs]
+        sizes.append(await self._catalog.purge_requests(selector, self._node_id))
         _log.info("logs_purged", ref=selector.ref, tasks=len(logs), size_bytes=sum(sizes))
         return pb.LogReply(done=True, tasks=len(logs), purged_bytes=sum(sizes))

@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from swarmpy.api.v1 import types_pb2 as swarmpy_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarmpy/api/v1/edge.proto\x12\x0eswarmpy.api.v1\x1a\x1aswarmpy/api/v1/types.proto\"\x13\n\x11ListRoutesRequest\"%\n\x12ListRoutesResponse\x12\x0f\n\x07listing\x18\x01 \x01(\x0c\"\x18\n\x16GetInternalRootRequest\"+\n\x17GetInternalRootResponse\x12\x10\n\x08\x63\x65rt_pem\x18\x01 \x01(\x0c\"7\n\x13\x46orceRenewalRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04host\x18\x02 \x01(\t\"&\n\x14\x46orceRenewalResponse\x12\x0e\n\x06number\x18\x01 \x01(\x04\"\xd8\x02\n\nEdgeUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x10\n\x08\x63omplete\x18\x02 \x01(\x08\x12*\n\x08settings\x18\x03 \x01(\x0b\x32\x18.swarmpy.api.v1.EdgeSpec\x12\x17\n\x0f\x61\x63me_thumbprint\x18\x04 \x01(\t\x12)\n\x06routes\x18\x05 \x03(\x0b\x32\x19.swarmpy.api.v1.EdgeRoute\x12\x34\n\x0eremoved_routes\x18\x06 \x03(\x0b\x32\x1c.swarmpy.api.v1.EdgeRouteKey\x12\x35\n\x0c\x63\x65rtificates\x18\x07 \x03(\x0b\x32\x1f.swarmpy.api.v1.EdgeCertificate\x12\x1c\n\x14removed_certificates\x18\x08 \x03(\t\x12\x18\n\x10\x65xcluded_sources\x18\t \x03(\t\x12\x11\n\tnew_rules\x18\n \x01(\x08\"\xb7\x01\n\tEdgeRoute\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\'\n\x04spec\x18\x02 \x01(\x0b\x32\x19.swarmpy.api.v1.RouteSpec\x12\x10\n\x08htpasswd\x18\x03 \x01(\t\x12\x14\n\x0cservice_name\x18\x04 \x01(\t\x12\x17\n\x0f\x61uth_service_id\x18\n \x01(\t\x12\x12\n\nerror_page\x18\x0b \x01(\x0c\x12\x18\n\x10maintenance_page\x18\x0c \x01(\x0c\"*\n\x0c\x45\x64geRouteKey\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\"C\n\x0f\x45\x64geCertificate\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x11\n\tchain_pem\x18\x02 \x01(\x0c\x12\x0f\n\x07key_pem\x18\x03 \x01(\x0c\"Y\n\nEdgeStatus\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x10\n\x08problems\x18\x02 \x03(\t\x12\x14\n\x0c\x63losed_ports\x18\x03 \x03(\r\x12\x11\n\taddresses\x18\x04 \x03(\t2\x9c\x02\n\x06Routes\x12S\n\nListRoutes\x12!.swarmpy.api.v1.ListRoutesRequest\x1a\".swarmpy.api.v1.ListRoutesResponse\x12\x62\n\x0fGetInternalRoot\x12&.swarmpy.api.v1.GetInternalRootRequest\x1a\'.swarmpy.api.v1.GetInternalRootResponse\x12Y\n\x0c\x46orceRenewal\x12#.swarmpy.api.v1.ForceRenewalRequest\x1a$.swarmpy.api.v1.ForceRenewalResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarmpy/api/v1/edge.proto\x12\x0eswarmpy.api.v1\x1a\x1aswarmpy/api/v1/types.proto\"\x13\n\x11ListRoutesRequest\"%\n\x12ListRoutesResponse\x12\x0f\n\x07listing\x18\x01 \x01(\x0c\"\x18\n\x16GetInternalRootRequest\"+\n\x17GetInternalRootResponse\x12\x10\n\x08\x63\x65rt_pem\x18\x01 \x01(\x0c\"7\n\x13\x46orceRenewalRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0c\n\x04host\x18\x02 \x01(\t\"&\n\x14\x46orceRenewalResponse\x12\x0e\n\x06number\x18\x01 \x01(\x04\"\xd8\x02\n\nEdgeUpdate\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x10\n\x08\x63omplete\x18\x02 \x01(\x08\x12*\n\x08settings\x18\x03 \x01(\x0b\x32\x18.swarmpy.api.v1.EdgeSpec\x12\x17\n\x0f\x61\x63me_thumbprint\x18\x04 \x01(\t\x12)\n\x06routes\x18\x05 \x03(\x0b\x32\x19.swarmpy.api.v1.EdgeRoute\x12\x34\n\x0eremoved_routes\x18\x06 \x03(\x0b\x32\x1c.swarmpy.api.v1.EdgeRouteKey\x12\x35\n\x0c\x63\x65rtificates\x18\x07 \x03(\x0b\x32\x1f.swarmpy.api.v1.EdgeCertificate\x12\x1c\n\x14removed_certificates\x18\x08 \x03(\t\x12\x18\n\x10\x65xcluded_sources\x18\t \x03(\t\x12\x11\n\tnew_rules\x18\n \x01(\x08\"\xc6\x01\n\tEdgeRoute\x12\x12\n\nservice_id\x18\x01 \x01(\t\x12\'\n\x04spec\x18\x02 \x01(\x0b\x32\x19.swarmpy.api.v1.RouteSpec\x12\x10\n\x08htpasswd\x18\x03 \x01(\t\x12\x14\n\x0cservice_name\x18\x04 \x01(\t\x12\r\n\x05stack\x18\x05 \x01(\t\x12\x17\n\x0f\x61uth_service_id\x18\n \x01(\t\x12\x12\n\nerror_page\x18\x0b \x01(\x0c\x12\x18\n\x10maintenance_page\x18\x0c \x01(\x0c\"*\n\x0c\x45\x64geRouteKey\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x0c\n\x04path\x18\x02 \x01(\t\"C\n\x0f\x45\x64geCertificate\x12\x0c\n\x04host\x18\x01 \x01(\t\x12\x11\n\tchain_pem\x18\x02 \x01(\x0c\x12\x0f\n\x07key_pem\x18\x03 \x01(\x0c\"Y\n\nEdgeStatus\x12\x10\n\x08revision\x18\x01 \x01(\x03\x12\x10\n\x08problems\x18\x02 \x03(\t\x12\x14\n\x0c\x63losed_ports\x18\x03 \x03(\r\x12\x11\n\taddresses\x18\x04 \x03(\t2\x9c\x02\n\x06Routes\x12S\n\nListRoutes\x12!.swarmpy.api.v1.ListRoutesRequest\x1a\".swarmpy.api.v1.ListRoutesResponse\x12\x62\n\x0fGetInternalRoot\x12&.swarmpy.api.v1.GetInternalRootRequest\x1a\'.swarmpy.api.v1.GetInternalRootResponse\x12Y\n\x0c\x46orceRenewal\x12#.swarmpy.api.v1.ForceRenewalRequest\x1a$.swarmpy.api.v1.ForceRenewalResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -47,13 +47,13 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_EDGEUPDATE']._serialized_start=302
   _globals['_EDGEUPDATE']._serialized_end=646
   _globals['_EDGEROUTE']._serialized_start=649
-  _globals['_EDGEROUTE']._serialized_end=832
-  _globals['_EDGEROUTEKEY']._serialized_start=834
-  _globals['_EDGEROUTEKEY']._serialized_end=876
-  _globals['_EDGECERTIFICATE']._serialized_start=878
-  _globals['_EDGECERTIFICATE']._serialized_end=945
-  _globals['_EDGESTATUS']._serialized_start=947
-  _globals['_EDGESTATUS']._serialized_end=1036
-  _globals['_ROUTES']._serialized_start=1039
-  _globals['_ROUTES']._serialized_end=1323
+  _globals['_EDGEROUTE']._serialized_end=847
+  _globals['_EDGEROUTEKEY']._serialized_start=849
+  _globals['_EDGEROUTEKEY']._serialized_end=891
+  _globals['_EDGECERTIFICATE']._serialized_start=893
+  _globals['_EDGECERTIFICATE']._serialized_end=960
+  _globals['_EDGESTATUS']._serialized_start=962
+  _globals['_EDGESTATUS']._serialized_end=1051
+  _globals['_ROUTES']._serialized_start=1054
+  _globals['_ROUTES']._serialized_end=1338
 # @@protoc_insertion_point(module_scope)

@@ -207,6 +207,7 @@ class EdgeRoute(_message.Message):
     SPEC_FIELD_NUMBER: _builtins.int
     HTPASSWD_FIELD_NUMBER: _builtins.int
     SERVICE_NAME_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
     AUTH_SERVICE_ID_FIELD_NUMBER: _builtins.int
     ERROR_PAGE_FIELD_NUMBER: _builtins.int
     MAINTENANCE_PAGE_FIELD_NUMBER: _builtins.int
@@ -214,6 +215,8 @@ class EdgeRoute(_message.Message):
     htpasswd: _builtins.str
     """The content of the secret in `spec.basic_auth`, not validated. If that is set and this is empty, admit no one."""
     service_name: _builtins.str
+    stack: _builtins.str
+    """of the service; it decides who may read the route's request log"""
     auth_service_id: _builtins.str
     """The service that `spec.forward_auth` names. If that is set and this is empty, admit no one."""
     error_page: _builtins.bytes
@@ -228,13 +231,14 @@ class EdgeRoute(_message.Message):
         spec: _types_pb2.RouteSpec | None = ...,
         htpasswd: _builtins.str = ...,
         service_name: _builtins.str = ...,
+        stack: _builtins.str = ...,
         auth_service_id: _builtins.str = ...,
         error_page: _builtins.bytes = ...,
         maintenance_page: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_service_id", b"auth_service_id", "error_page", b"error_page", "htpasswd", b"htpasswd", "maintenance_page", b"maintenance_page", "service_id", b"service_id", "service_name", b"service_name", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["auth_service_id", b"auth_service_id", "error_page", b"error_page", "htpasswd", b"htpasswd", "maintenance_page", b"maintenance_page", "service_id", b"service_id", "service_name", b"service_name", "spec", b"spec", "stack", b"stack"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

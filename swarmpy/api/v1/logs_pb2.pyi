@@ -56,6 +56,7 @@ class SearchLogsRequest(_message.Message):
     AFTER_FIELD_NUMBER: _builtins.int
     CONTEXT_SINCE_FIELD_NUMBER: _builtins.int
     CURRENT_ONLY_FIELD_NUMBER: _builtins.int
+    REQUESTS_FIELD_NUMBER: _builtins.int
     ref: _builtins.str
     """a service or a task, which may have been removed"""
     stack: _builtins.str
@@ -83,6 +84,10 @@ class SearchLogsRequest(_message.Message):
     def task_since(self) -> _containers.ScalarMap[_builtins.str, _builtins.float]:
         """resume points by task id, which override `since`"""
 
+    @_builtins.property
+    def requests(self) -> Global___RequestFilter:
+        """Instead of `ref` and `stack`: search the kept requests of routes. They cannot be followed."""
+
     def __init__(
         self,
         *,
@@ -100,10 +105,11 @@ class SearchLogsRequest(_message.Message):
         after: _builtins.int = ...,
         context_since: _builtins.float = ...,
         current_only: _builtins.bool = ...,
+        requests: Global___RequestFilter | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "last", b"last", "tail", b"tail"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "last", b"last", "requests", b"requests", "tail", b"tail"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "after", b"after", "before", b"before", "context_since", b"context_since", "current_only", b"current_only", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "since", b"since", "stack", b"stack", "stderr_only", b"stderr_only", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_last", b"_last", "_tail", b"_tail", "after", b"after", "before", b"before", "context_since", b"context_since", "current_only", b"current_only", "follow", b"follow", "grep", b"grep", "last", b"last", "ref", b"ref", "requests", b"requests", "since", b"since", "stack", b"stack", "stderr_only", b"stderr_only", "tail", b"tail", "task_since", b"task_since", "until", b"until"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__last: _TypeAlias = _typing.Literal["last"]  # noqa: Y015
     _WhichOneofArgType__last: _TypeAlias = _typing.Literal["_last", b"_last"]  # noqa: Y015
@@ -115,6 +121,40 @@ class SearchLogsRequest(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__tail) -> _WhichOneofReturnType__tail | None: ...
 
 Global___SearchLogsRequest: _TypeAlias = SearchLogsRequest  # noqa: Y015
+
+@_typing.final
+class RequestFilter(_message.Message):
+    """an empty field matches everything"""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    ROUTE_FIELD_NUMBER: _builtins.int
+    SERVICE_FIELD_NUMBER: _builtins.int
+    STACK_FIELD_NUMBER: _builtins.int
+    KINDS_FIELD_NUMBER: _builtins.int
+    route: _builtins.str
+    """HOST or HOST/PATH: the routes at or below it"""
+    service: _builtins.str
+    stack: _builtins.str
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """failed, slow or other"""
+
+    def __init__(
+        self,
+        *,
+        route: _builtins.str = ...,
+        service: _builtins.str = ...,
+        stack: _builtins.str = ...,
+        kinds: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds", "route", b"route", "service", b"service", "stack", b"stack"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RequestFilter: _TypeAlias = RequestFilter  # noqa: Y015
 
 @_typing.final
 class SearchLogsResponse(_message.Message):

@@ -10,6 +10,7 @@ from swarmpy.cli.batch import collect_each
 from swarmpy.cli.lazy import CommandGroup
 from swarmpy.cli.output import table
 from swarmpy.cli.output.formats import json_option, list_options, show_json, show_list
+from swarmpy.cli.route.logs import logs
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.cluster.clock_offsets import CLOCK_FIX
@@ -41,6 +42,9 @@ Routes belong to services:
 @click.group(cls=CommandGroup, epilog=EPILOG)
 def route() -> None:
     """Show HTTPS routes and their certificates."""
+
+
+route.add_command(logs)
 
 
 @route.command()

@@ -126,6 +126,23 @@ class _PrefixFormat:
         return ("" if self.raw else f"{task}@{node}    | ") + (details if self.details else "")
 
 
+def join_patterns(patterns: Sequence[str]) -> str:
+    """Return one pattern that matches what any value of `--grep` matches."""
+    grep = patterns[0] if len(patterns) == 1 else "|".join(f"(?:{pattern})" for pattern in patterns)
+    if not grep.isascii() and grep != grep.encode(errors="replace").decode():
+        raise usage_error('invalid argument for "--grep": the pattern must be UTF-8')
+    return grep
+
+
+def parse_period(session: Session, since: str, until: str) -> tuple[float, float]:
+    """Return the Unix times of `--since` and `--until`, with 0 for one that is not set."""
+    start = parse_time_flag("since", since, session.now()) if since else 0.0
+    end = parse_time_flag("until", until, session.now()) if until else 0.0
+    if 0 < end < start:
+        raise usage_error(f'"--since {since}" is later than "--until {until}": swap them')
+    return start, end
+
+
 def _show_logs(
     session: Session,
     ref: str,
@@ -142,22 +159,19 @@ def _show_logs(
     until: str,
     **flags: bool,
 ) -> None:
-    grep = patterns[0] if len(patterns) == 1 else "|".join(f"(?:{pattern})" for pattern in patterns)
+    grep = join_patterns(patterns)
     if tail != "all" and not (units.is_whole_number(tail) and int(tail) < 2**63):
         raise usage_error(f'invalid argument "{tail}" for "--tail": use a number or "all"')
-    if not grep.isascii() and grep != grep.encode(errors="replace").decode():
-        raise usage_error('invalid argument for "--grep": the pattern must be UTF-8')
     before, after = ((context_lines or 0) if count is None else count for count in (before_context, after_context))
     if (before or after) and not grep:
         raise usage_error('"-A", "-B" and "-C" show the lines around a match: add "--grep PATTERN"')
+    start, end = parse_period(session, since, until)
     extent: dict[str, Any] = {
         "follow": follow,
         "tail": None if tail == "all" else int(tail),
-        "since": parse_time_flag("since", since, session.now()) if since else 0.0,
-        "until": parse_time_flag("until", until, session.now()) if until else 0.0,
+        "since": start,
+        "until": end,
     }
-    if 0 < extent["until"] < extent["since"]:
-        raise usage_error(f'"--since {since}" is later than "--until {until}": swap them')
 
     async def work(client: Client) -> None:
         show = partial(_print_json, session) if as_json else partial(_print, session, _PrefixFormat(**flags))

@@ -8,6 +8,7 @@ from typing import Final
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.logs import LogRequest
 from swarmpy.dashboard.pages.base import Page, PageContext, by_name, sort_key
+from swarmpy.model.logs.requests import RequestFilter, RequestKind
 from swarmpy.model.workload.service import Service
 
 MAX_TASK_CHOICES: Final = 200
@@ -25,6 +26,8 @@ def log_page(view: PageContext, service: Service | None = None) -> Page:
     stack = service.stack if service else view.parameter("stack")
     readable = [service for service in by_name(mirror.services.values()) if view.may("log-reader", service.stack)]
     request = LogRequest.from_parameters(parameters)
+    if request.requests is not None:
+        return _request_page(request, request.requests, parameters)
     if not (request.ref or request.stack):
         stacks = sorted({service.stack for service in readable} - {""}, key=sort_key)
         shown = view.paginate(readable)
@@ -45,6 +48,25 @@ def log_page(view: PageContext, service: Service | None = None) -> Page:
         "command": _command(request),
     }
     return Page("logs.html", f"Logs of {name}", values, logs=request)
+
+
+def _request_page(request: LogRequest, wanted: RequestFilter, parameters: dict[str, str]) -> Page:
+    options = {"--service": wanted.service, "--stack": wanted.stack, "--since": request.since}
+    options |= {"--until": request.until, "--grep": request.grep}
+    words = [word for flag, value in options.items() if value for word in (flag, value)]
+    words += [f"--{kind}" for kind in wanted.kinds if kind is not RequestKind.OTHER]
+    name = wanted.route or wanted.service or wanted.stack or "all routes"
+    values = {
+        "section": "logs",
+        "name": f"Requests to {name}",
+        "service": None,
+        "stack": "",
+        "members": [],
+        "ranges": RANGES,
+        "parameters": parameters,
+        "command": shlex.join(("swarmpy", "route", "logs", *words, *filter(None, (wanted.route,)))),
+    }
+    return Page("logs.html", f"Requests to {name}", values, logs=request)
 
 
 def _command(request: LogRequest) -> str:

@@ -53,7 +53,7 @@ function showNotices() {
 
 function showStoredLines(log, hasOlder, hasLater) {
   draw();
-  log.dataset.empty = parameter("until") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
+  log.dataset.empty = parameter("until") || parameter("requests") ? "No lines match in this time range." : "No lines yet. New ones appear as they are written.";
   if (hasOlder) linkToOlder(times.get(log.firstChild), times.get(log.lastChild));
   if (hasLater) linkToLater(times.get(log.lastChild));
   markMoment(log, Number(parameter("at")));

@@ -8,6 +8,7 @@ import msgspec
 from swarmpy.errors import invalid
 from swarmpy.model.access.users import Grant, Role, is_granted
 from swarmpy.model.base import Model
+from swarmpy.model.logs.requests import RequestFilter, RequestKind
 from swarmpy.model.spec.pattern import parse_pattern
 
 MAX_LAST_LINES: Final = 10_000
@@ -30,27 +31,61 @@ class LoggedTask(Model, frozen=True):
     node_id: str = ""
 
 
+class LoggedRoute(Model, frozen=True):
+    """A node's log of one kind of a route's requests. `id` is the route's ID in HAProxy."""
+
+    id: str
+    address: str
+    service_id: str
+    service: str
+    stack: str
+    node_id: str
+    kind: RequestKind = RequestKind.FAILED
+
+    @property
+    def log_id(self) -> str:
+        return f"{self.id}-{self.node_id}-{self.kind}"
+
+    def with_kind(self, kind: RequestKind) -> "LoggedRoute":
+        return msgspec.structs.replace(self, kind=kind)
+
+    def as_task(self) -> LoggedTask:
+        """Return the log's source in a search's result, with the route in the place of a slot."""
+        return LoggedTask(self.log_id, self.service_id, self.service, self.stack, self.address, self.node_id)
+
+
 class LogSelector(Model, frozen=True):
     """The logs that a request is about.
 
     The leader has resolved and authorized `task_ids`. Only the nodes know about removed tasks. So each node matches its
     removed tasks against `ref` or `stack`, and checks the caller's `grants` against the stack that it recorded for the
-    task.
+    task. The same goes for `requests`, which selects the logs of routes instead.
     """
 
     task_ids: frozenset[str] = frozenset()
     ref: str = ""
     stack: str = ""
     grants: tuple[Grant, ...] = ()
+    requests: RequestFilter | None = None
 
     def selects(self, task: LoggedTask, node_id: str) -> bool:
         """Return whether a log on the node `node_id` is selected."""
         if task.id in self.task_ids:
             return True
+        return self._names(task) and self._may_read(task, node_id)
+
+    def selects_route(self, route: LoggedRoute, node_id: str) -> bool:
+        """Return whether a request log on the node `node_id` is selected."""
+        if (wanted := self.requests) is None or (wanted.kinds and route.kind not in wanted.kinds):
+            return False
+        is_named = wanted.matches(route.address, route.service_id, route.service, route.stack)
+        return is_named and self._may_read(route.as_task(), node_id)
+
+    def _may_read(self, task: LoggedTask, node_id: str) -> bool:
         # A machine gets a new node id when it joins. Logs with an earlier id may be from another swarm, with other
         # stacks, so only admins may read them.
         role = Role.LOG_READER if task.node_id == node_id else Role.ADMIN
-        return self._names(task) and is_granted(self.grants, role, task.stack)
+        return is_granted(self.grants, role, task.stack)
 
     def _names(self, task: LoggedTask) -> bool:
         if not self.ref:

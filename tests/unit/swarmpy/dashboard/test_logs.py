@@ -15,6 +15,7 @@ from swarmpy.dashboard.logs import BACKLOG_LINES, EARLIER_LINES, MAX_LINE_BYTES,
 from swarmpy.dashboard.time_zones import COOKIE, parse_zone
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.deploys.history import HistoryEntry
+from swarmpy.model.logs.requests import RequestFilter
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.spec.pattern import parse_pattern
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -95,6 +96,18 @@ async def test_stream_names_silent_nodes_and_restarts_only_for_another_search():
         {"ref": "removed", "last": BACKLOG_LINES, "follow": True},
         {"ref": "", "stack": "shop", "grep": r"(?i)a\.b", "since": 5, "until": 9, "last": BACKLOG_LINES},
     ]
+
+
+async def test_requests_are_searched_by_route_and_kind():
+    client, searches = searching(LogBatch((line(b"status=502"),), caught_up=True))
+    client.search_requests = client.search_logs
+    async with dashboard(client) as (http, origin, _), http.ws_connect("/live", origin=origin) as socket:
+        url = "/logs?requests=failed&route=shop.test/api&since=5"
+        assert "swarmpy route logs --since 5 --failed shop.test/api" in await (await http.get(url)).text()
+        await socket.send_str(url)
+        (found,) = (await receive(socket, "complete"))["lines"]
+    assert (found["source"], found["spans"]) == ("web", [["status=502", ""]])
+    assert searches == [{"ref": RequestFilter("shop.test/api", kinds=("failed",)), "since": 5, "last": BACKLOG_LINES}]
 
 
 async def test_result_links_to_the_lines_around_it():
