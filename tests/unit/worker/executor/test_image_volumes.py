@@ -123,7 +123,7 @@ async def test_a_task_keeps_its_files_if_they_cannot_be_carried_over_safely(tmp_
         ("data", ["db", "db/base/1"], (), ""),
         ("18/docker", ["db/pgdata"], (), "pgdata"),
         ("data", ["db/18/docker"], (f"PGDATA={HOME}/data",), None),
-        ("data", ["db/18/docker", volume_name("", "web", f"{HOME}/data")], (), None),
+        ("data", ["db/18/docker", volume_name("s1", "web", f"{HOME}/data")], (), None),
         ("18/docker", ["db/pgdata", "db/18/docker"], (), None),
         ("18/docker", ["db"], (), None),  # a step of the major upgrade
         ("18/docker", [], (), None),
