@@ -62,7 +62,7 @@ def parse_requests(text: str, routes: Mapping[str, LoggedRoute]) -> RequestBatch
             continue
         if (route := routes.get(route_id)) is not None:
             task_id = server.split(":")[_TASK_FIELD] if ":" in server else ""
-            times = int(total), headers_ms
+            times = max(int(total), headers_ms or 0), headers_ms  # they are rounded separately
             request = KeptRequest(status, method, host, path, *times, route.address, task_id, client.strip("-"))
             batch[route_id, kind].append((int(at) / 1000, request))
     return {routes[route_id].with_kind(kind): requests for (route_id, kind), requests in batch.items()}
