@@ -230,6 +230,8 @@ class HaproxyProcess:
             self._listeners, self.has_new_rules = listeners, wanted.new_rules
             await self.supervisor.sync()
             self._configured, self._successor = wanted, None
+            with contextlib.suppress(OSError):  # on a read-only disk; a killed worker may have left private keys there
+                await asyncio.to_thread(handover.delete_successor_files, self._successor_directory)
         return await self._describe_problems(problems, publishers)
 
     async def replace(self, settings: ProcessSettings, snapshot: Snapshot) -> tuple[int, HeldRuntimeApi]:
@@ -314,7 +316,6 @@ class HaproxyProcess:
         if not settings.listeners:  # nothing is written, so that HAProxy stops on a full disk too
             self._config_path.unlink(missing_ok=True)
             (self._directory / _LISTENERS_FILE).unlink(missing_ok=True)
-            handover.delete_successor_files(self._successor_directory)
             return
         self.create_directories()
         if not (self._directory / _FIRST_SOURCE_FILE).exists():
