@@ -140,6 +140,20 @@ async def test_uploads_outlast_failing_starts(swarm, tmp_path):
     assert app.task.kept_files is KeptFiles.DATA
 
 
+async def test_a_large_rescue_stops_deploys_until_it_is_acknowledged(swarm, tmp_path):
+    app, cli = Replica(swarm, tmp_path, "big"), swarm.manager.cli
+    await app.deploy("true")
+    app.run("truncate -s 1G /a.db")
+    await app.deploy("echo second")
+    await app.issue_with("volume export")
+    deploy = ("stack", "deploy", "--resolve-image=never", "-c", str(app.file), "big")
+    for words in (deploy, ("service", "update", "--env-add=A=1", app.name)):
+        assert "swarmpy service acknowledge big_app" in (await cli(*words, check=False)).err
+    await cli("service", "acknowledge", app.name)
+    await app.deploy("echo third")
+    assert len(await app.rescues()) == 1
+
+
 async def test_files_are_rescued_when_their_node_returns(swarm, tmp_path):
     app, (first, second) = Replica(swarm, tmp_path, "blog"), swarm.nodes
     manager_id = next(node.id for node in await first.client.nodes.list() if node.manager is not None)
