@@ -109,6 +109,7 @@ async def test_rules_begin_without_a_restart(registry, tmp_path, tmp_path_factor
         await cli("node", "update", "--availability", "active", "node1")
         for name in WRITERS:
             await cli("service", "exec", name, "sh", "-c", f"echo {name} >/data/rows")
+        await cli("service", "exec", "shop_sentro", "sh", "-c", "echo photo >/upload")
         tasks = await running(cluster)
         assert len(tasks) == 9
 
@@ -127,6 +128,13 @@ async def test_rules_begin_without_a_restart(registry, tmp_path, tmp_path_factor
         for version in (OLD, NEW):
             await laptop.deploy(version)
         assert await running(cluster) == tasks
+
+        async def is_rescued() -> bool:
+            issues = await cluster.client.cluster.issues()
+            return any("shop_sentro_rescued" in issue.fix and "/upload" in issue.cause for issue in issues)
+
+        await cli("service", "restart", "shop_sentro")
+        await until(is_rescued, what="the first update has rescued what the task wrote")
 
         async def have_left() -> bool:
             now = await running(cluster)

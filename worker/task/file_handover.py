@@ -95,12 +95,13 @@ class FileHandover:
             return self._clock.now()
         if not status.ready or (before is not None and before.ready):
             return 0.0
-        # Without a check or a port, a task is ready at once, while its entrypoint still runs.
-        return status.ready_since + (0.0 if tracked.health.is_checked else DEFAULT_START_S)
+        # Without a check or a port, a task is ready at once, while its entrypoint still runs. An estimate errs on the
+        # side of data.
+        return status.ready_since + (0.0 if tracked.health.is_checked or before is None else DEFAULT_START_S)
 
-    async def record_start_end(self, task: Assignment, at: float) -> None:
+    async def record_start_end(self, task: Assignment, at: float, *, is_estimate: bool) -> None:
         if (keeper := self._keeper_of(task)) is not None:
-            await keeper.record_start_end(task, at)
+            await keeper.record_start_end(task, at, is_estimate=is_estimate)
 
     async def search(self, tracked: TrackedTask) -> KeptFiles:
         """Return what a running task's container holds. Raises SwarmError."""

@@ -383,7 +383,7 @@ class TaskRunner:
 
     def _record_start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> None:
         if self._group is not None and (at := self._files.start_end(tracked, before)):
-            self._group.create_task(self._files.record_start_end(tracked.assignment, at))
+            self._group.create_task(self._files.record_start_end(tracked.assignment, at, is_estimate=before is None))
 
     async def report_data(self, task_id: str) -> None:
         """Search a running task's container, and report it in the task's status if it has data."""

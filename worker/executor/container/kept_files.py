@@ -155,12 +155,15 @@ class ContainerFileKeeper:
                 found |= {} if volume.shared else {mount["destination"]: source}
         return found
 
-    async def record_start_end(self, task: Assignment, at: float) -> None:
-        """Record that a task's start ends at the Unix time `at`, unless it has ended before."""
+    async def record_start_end(self, task: Assignment, at: float, *, is_estimate: bool = False) -> None:
+        """Record that a task's start ends at the Unix time `at`, unless it has ended before.
+
+        An estimate counts only if nothing is recorded.
+        """
         try:
             async with self._lock(task):
                 history = await self._history(task)
-                if history.ended_ns is None or at * 1e9 < history.ended_ns:
+                if history.ended_ns is None or (at * 1e9 < history.ended_ns and not is_estimate):
                     await self._save(task, replace(history, ended_ns=int(at * 1e9)))
         except SwarmError as error:
             _log.warning("task_start_not_recorded", task=task.id, error=error.message)
