@@ -124,7 +124,7 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
         await run(node, "volume", "restore", "--yes", "shop_a")
         restored = await run(node, "volume", "restore", "--yes", "shop_db")
         assert (describe(data_dir(node, "shop_a")), digest(table)) == (expected, dumped)
-        (kept,) = re.findall(r"shop_db\.replaced-\w+", restored.out)
+        (kept,) = set(re.findall(r"shop_db\.replaced-\w+", restored.out))
         assert (data_dir(node, kept) / "table").read_text() == "a mistake"
         assert (await node.client.volumes.get("shop_db")).labels[STACK_LABEL] == "shop"
         assert sorted((await run(node, "service", "ls", "--format", "{{.Name}}")).out.split()) == [

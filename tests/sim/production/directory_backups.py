@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.backup_scope import directory_backup_name
@@ -43,8 +44,8 @@ class DirectoryBackups(Directories):
             return
         if self.rng.random() < 0.3:
             await self.change_leader()
-        await self.cluster.wait_until(lambda: all(one.has_ended for one in self.cluster.transfers()), _LIMIT_S)
-        transfer = max(self.cluster.transfers(), key=lambda one: one.created_at)
+        await self.cluster.wait_until(lambda: not self.cluster.transfers(), _LIMIT_S)
+        transfer = max(self.cluster.store.view().all(VOLUME_TRANSFERS), key=lambda one: one.created_at)
         assert transfer.has_ended, f"rule 41: the restore still {transfer.message}"
         restored = dict.fromkeys(before, DATA)
         if transfer.is_committed:
