@@ -126,12 +126,23 @@ async def test_snapshot_of_an_earlier_release_is_restored(archive: Path) -> None
 
 def _assert_nothing_lost(stored, found) -> None:
     """No new version of a service appears either, which is what would restart its tasks."""
+    _remove_new_image_volume(found)
     lasting = {table: stored[table] for table in LASTING_TABLES if table in stored}
     for table, fields in LASTING_FIELDS.items():
         rows = stored.get(table, {}).items()
         lasting[table] = {key: {name: row[name] for name in fields if name in row} for key, row in rows}
     assert missing_fields(lasting, found) == []
     assert found["service_versions"].keys() == stored["service_versions"].keys()
+
+
+def _remove_new_image_volume(found) -> None:
+    """The service `files` is outside a stack, so its anonymous volume becomes an image volume with the upgrade."""
+    for key, service in found["services"].items():
+        if service["spec"]["name"] == "files":
+            assert service["image_volumes"] == ["/anonymous"]
+            service["image_volumes"] = []
+            mounts = found["service_versions"][f"{key}.{service['spec_version']}"]["task"]["container"]["mounts"]
+            assert mounts.pop()["source"].startswith("files-anonymous-")
 
 
 async def _until_leading(node: Node) -> None:
