@@ -85,7 +85,8 @@ def _with_routes(
             Backend(spec, tuple(own.routes if own.is_complete else ()), tuple(own.notes)) for spec, own in pairs
         )
     container = proxy.task.container
-    targets = (file.target for file in (*container.mounts, *container.secrets, *container.configs))
+    files = (*container.secrets, *container.configs)
+    targets = (*(mount.target for mount in container.mounts), *(file.target for file in files))
     may_restrict = any(target.startswith(_NGINX_PASSWORDS) for target in targets)
     return tuple(Backend(backend.spec, ()) if may_restrict else backend for backend in backends)
 
