@@ -20,7 +20,7 @@ from tests.unit.swarmpy.cli.test_route_explain import NODE, ROUTE
 REPORT_NOTHING = {
     "": "compose buildx completion help login logout",
     "alert": "add mute rm test unmute",
-    "backup": "accept rm run verify",
+    "backup": "accept download rm run verify",
     "backup target": "add rm update",
     "builder": "prune",
     "config": "create rm update",
@@ -43,7 +43,7 @@ REPORT_NOTHING = {
     "system": "dial-stdio prune restart-haproxy serve-status shutdown",
     "token": "create exchange revoke update",
     "user": "bundle create grant login logout revoke rm",
-    "volume": "adopt cancel create export import move prune restore rm",
+    "volume": "adopt cancel create export import move prune recover restore rm",
 }
 """By group, the commands that act, relay a program's streams, or print help. All others report something."""
 ISSUE = ClusterIssue("node_down/n2", "warning", "node", "n2", "n2", "node n2 is down")
