@@ -1,8 +1,8 @@
 """The cost of route options: five headers with a rate limit, and forward auth, beside Traefik with the same.
 
-Two nginx tasks serve the routes of one node, and a third admits every request as the auth service. wrk loads the node
-over HTTPS with keep-alive connections, alternating with Traefik, which points at the same tasks. The rate limit is
-never reached. The result is the proxy's CPU time for each request.
+Two nginx tasks serve each route of one node, and another admits every request as the auth service. wrk loads the node
+over HTTPS with keep-alive connections, alternating with Traefik. The rate limit is never reached. The usual security
+headers have rules of their own, and custom headers need Lua, so both are measured.
 
 Run `python -m scripts.bench route_options`; needs wrk, nginx, haproxy, and Traefik from conda-forge.
 """
@@ -35,6 +35,13 @@ RESPONSE_HEADERS: Final = {
     "X-Frame-Options": "DENY",
     "X-Release": "1",
 }
+SECURITY_HEADERS: Final = {
+    "Content-Security-Policy": "default-src 'self'",
+    "Permissions-Policy": "camera=()",
+    "Referrer-Policy": "no-referrer",
+    "X-Content-Type-Options": "nosniff",
+    "X-Frame-Options": "DENY",
+}
 RATE: Final = 1_000_000
 PLAIN: Final = RouteSpec(host="plain.test", port=routes.TARGET, tls=TlsMode.INTERNAL)
 HEADERS: Final = replace(
@@ -43,6 +50,9 @@ HEADERS: Final = replace(
     request_headers=tuple(map("=".join, REQUEST_HEADERS.items())),
     response_headers=tuple(map("=".join, RESPONSE_HEADERS.items())),
     rate_limit=RateLimitSpec(RATE),
+)
+SECURITY: Final = replace(
+    HEADERS, host="security.test", request_headers=(), response_headers=tuple(map("=".join, SECURITY_HEADERS.items()))
 )
 AUTH: Final = replace(PLAIN, host="auth.test", forward_auth=ForwardAuthSpec("auth", routes.TARGET))
 
@@ -60,10 +70,16 @@ def traefik_command(directory: Path, address: str, tasks: list[str], auth: str) 
     pem.write_bytes(routes.new_certificate().data)
     middlewares = {
         "headers": {"headers": {"customRequestHeaders": REQUEST_HEADERS, "customResponseHeaders": RESPONSE_HEADERS}},
+        "security": {"headers": {"customResponseHeaders": SECURITY_HEADERS}},
         "limit": {"rateLimit": {"average": RATE, "burst": RATE}},
         "auth": {"forwardAuth": {"address": f"http://{auth}/", "authResponseHeaders": ["Remote-User"]}},
     }
-    chains = {PLAIN.host: [], HEADERS.host: ["headers", "limit"], AUTH.host: ["auth"]}
+    chains = {
+        PLAIN.host: [],
+        HEADERS.host: ["headers", "limit"],
+        SECURITY.host: ["security", "limit"],
+        AUTH.host: ["auth"],
+    }
     routers = {
         host.partition(".")[0]: {"rule": f"Host(`{host}`)", "service": "web", "tls": {}}
         | ({"middlewares": chain} if chain else {})
@@ -74,7 +90,7 @@ def traefik_command(directory: Path, address: str, tasks: list[str], auth: str) 
     dynamic = {"http": {"routers": routers, "middlewares": middlewares, "services": services}, "tls": tls}
     (directory / "dynamic.yml").write_text(json.dumps(dynamic))
     return [
-        *("traefik", "--global.checknewversion=false", "--global.sendanonymoususage=false"),
+        *("traefik", "--global.checknewversion=false", "--global.sendanonymoususage=false", "--log.level=FATAL"),
         f"--entrypoints.https.address={address}:{routes.PEER_PORT}",
         f"--providers.file.filename={directory / 'dynamic.yml'}",
     ]
@@ -91,9 +107,13 @@ async def start(cluster: Cluster, spec: ServiceSpec) -> list[str]:
 async def run(args: argparse.Namespace) -> None:
     spec = ClusterSpec(edge=EdgeSpec(http_port=routes.HTTP_PORT, https_port=routes.HTTPS_PORT))
     async with Cluster(spec=spec) as cluster:
-        address, cases = cluster[0].address, {"plain": PLAIN, "headers": HEADERS, "forward_auth": AUTH}
+        address, cases = (
+            cluster[0].address,
+            {"plain": PLAIN, "security_headers": SECURITY, "custom_headers": HEADERS, "forward_auth": AUTH},
+        )
         (auth,) = await start(cluster, auth_spec())
-        tasks = await start(cluster, replace(routes.service_spec(), routes=tuple(cases.values())))
+        tasks = await start(cluster, replace(routes.service_spec(), routes=(PLAIN, SECURITY, HEADERS)))
+        await start(cluster, replace(routes.service_spec(), name="tool", endpoint=EndpointSpec(), routes=(AUTH,)))
         with routes.run_peer(traefik_command(cluster.root, address, tasks, auth), dict(os.environ)) as traefik_pid:
             for name, route in cases.items():
                 for port in (routes.HTTPS_PORT, routes.PEER_PORT):

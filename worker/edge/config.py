@@ -102,6 +102,8 @@ class RouteOptions(NamedTuple):
         redirect_port: the port that the tasks listen on, which may appear in their redirects. It is set only if HAProxy
             must put the stripped prefix back into those redirects.
         cookie_path: the path of a sticky route.
+        response_headers: `usual` if rules can set them all, without Lua.
+        identity: set if a route of the same service has forward auth.
         rate: the limit, its period (s) and the route's ID, separated by `/`.
     """
 
@@ -120,6 +122,7 @@ class RouteOptions(NamedTuple):
     rate: str = ""
     auth: str = ""
     pages: str = ""
+    identity: str = ""
 
 
 class ServerName(NamedTuple):

@@ -35,7 +35,7 @@ from msgspec.structs import replace
 from swarmpy.model.networking.route import RouteSpec, TlsMode, closed_route
 from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES
 from swarmpy.worker.edge.config import MAX_ROUTES, RouteOptions, Site
-from swarmpy.worker.edge.option_maps import identity_headers, option_entries
+from swarmpy.worker.edge.option_maps import has_usual_response_headers, identity_headers, option_entries
 from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
@@ -91,7 +91,7 @@ def build_table(state: EdgeState) -> RouteTable:
         if state.new_rules:
             maps["ports"][route_id] = str(spec.port)
         entries = option_entries(route, identity.get(route.service_id, ()))
-        if any(options := _option_fields(route, entries)):
+        if any(options := _option_fields(route, entries, has_identity=route.service_id in identity)):
             maps["options"] |= entries | {route_id: "|".join(options if state.new_rules else options[:_OLD_FIELDS])}
         maps["allow"].update((f"{route_id}/{prefix}", PRESENT) for cidr in spec.allow for prefix in hex_prefixes(cidr))
         if spec.host in guarded:
@@ -151,7 +151,7 @@ def hex_prefixes(cidr: str) -> Iterator[str]:
         yield f"{len(text)}/{text[:digits]}"
 
 
-def _option_fields(route: Route, entries: Mapping[str, str]) -> RouteOptions:
+def _option_fields(route: Route, entries: Mapping[str, str], *, has_identity: bool) -> RouteOptions:
     spec, limit = route.spec, route.spec.rate_limit
     strips = spec.strip_prefix and spec.path != "/"
     return RouteOptions(
@@ -164,12 +164,13 @@ def _option_fields(route: Route, entries: Mapping[str, str]) -> RouteOptions:
         redirect_port=str(spec.port) if strips and not spec.keep_redirects else "",
         cookie_path=spec.path if spec.sticky else "",
         request_headers="request" if f"{route.id}/request" in entries else "",
-        response_headers="response" if spec.response_headers else "",
+        response_headers=("usual" if has_usual_response_headers(spec) else "any") if spec.response_headers else "",
         compress="gzip" if spec.compress else "",
         redirects="redirects" if spec.redirects else "",
         rate=f"{limit.requests}/{limit.period_s}/{route.id[:16]}" if limit else "",
         auth="auth" if spec.forward_auth else "",
         pages="pages" if spec.config_names else "",
+        identity="identity" if has_identity else "",
     )
 
 

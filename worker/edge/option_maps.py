@@ -21,6 +21,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS, RedirectSpec, split_header
 from swarmpy.worker.edge.option_rules import OWN_RESPONSE_HEADERS, encode
 from swarmpy.worker.edge.state import Route
@@ -31,7 +32,7 @@ _MAX_VALUE_BYTES: Final = 11_000  # in base64, this fits into a command
 
 
 def option_entries(route: Route, identity_headers: Iterable[str]) -> dict[str, str]:
-    """Return a route's entries. `identity_headers` are the headers that no client may send to its service."""
+    """Return a route's entries. `identity_headers` are the unusual headers that no client may send to its service."""
     spec, route_id = route.spec, route.id
     # A task checks `Authorization` itself, so it stays on the service's open routes, such as an API with tokens.
     forgeable = (name for name in identity_headers if name != "authorization" or name in _copied_headers(route))
@@ -53,12 +54,19 @@ def option_entries(route: Route, identity_headers: Iterable[str]) -> dict[str, s
 
 
 def identity_headers(routes: Iterable[Route]) -> dict[str, list[str]]:
-    """Return, by service ID, the headers that the service's tasks may take for the verdict of an auth service."""
+    """Return, for each service with forward auth, the identity headers beyond the usual ones, which a rule removes."""
     names: dict[str, set[str]] = {}
     for route in routes:
         if route.spec.forward_auth:
-            names.setdefault(route.service_id, set(map(str.lower, IDENTITY_HEADERS))).update(_copied_headers(route))
-    return {service_id: sorted(found) for service_id, found in names.items()}
+            names.setdefault(route.service_id, set()).update(_copied_headers(route))
+    return {
+        service_id: sorted(found.difference(map(str.lower, IDENTITY_HEADERS))) for service_id, found in names.items()
+    }
+
+
+def has_usual_response_headers(spec: RouteSpec) -> bool:
+    """Return whether each of a route's response headers has a rule of its own."""
+    return all(value and name in OWN_RESPONSE_HEADERS for name, value in _by_name(spec.response_headers).items())
 
 
 def as_one_line(page: bytes) -> bytes:

@@ -12,7 +12,7 @@ from importlib.resources import files
 from string import Template
 from typing import Final
 
-from swarmpy.model.networking.route_options import RATE_PERIODS_S
+from swarmpy.model.networking.route_options import IDENTITY_HEADERS, RATE_PERIODS_S
 
 SCRIPT_FILE: Final = "options.lua"
 LOGIN_CACHE_FILE: Final = "logins.map"
@@ -87,11 +87,13 @@ def placeholders(jail_directory: str, user: tuple[int, int] | None) -> dict[str,
         "options_script": f"{SCRIPT_FILE}  # checksum {binascii.crc32(render_script('').encode())}",
         "auth_bind": f"bind unix@{jail_directory}/{AUTH_SOCKET} mode 600{f' uid {user[0]}' if user else ''}",
         "auth_timeout_s": str(AUTH_TIMEOUT_S),
+        "identity_headers": f"^({'|'.join(IDENTITY_HEADERS).lower().replace('-', '[^a-z0-9]')})$",
         "rate_tables": "\n\n".join(tables),
         "rate_rules": _lines(_rate_rules()),
         "error_pages": _lines(map(_error_page, _DEFAULT_PAGES)),
         "own_response_headers": _lines(
-            f"http-after-response set-header {name} %[{_lookup(name)},ub64dec] if {{ {_lookup(name)} -m found }}"
+            f"http-after-response set-header {name} %[var(txn.value),ub64dec] "
+            f"if {{ var(txn.id),concat(/{name}),map(options.map),set-var(txn.value) -m found }}"
             for name in OWN_RESPONSE_HEADERS
         ),
     }
@@ -112,10 +114,6 @@ def _error_page(status: int) -> str:
         f'http-error status {status} content-type "text/html; charset=utf-8" hdr cache-control no-store '
         f'lf-string "%[var(txn.id),concat(/error-line),map(options.map,{default}),ub64dec]\\n"'
     )
-
-
-def _lookup(key: str) -> str:
-    return f"var(txn.id),concat(/{key}),map(options.map)"
 
 
 def _lines(rules: Iterable[str]) -> str:

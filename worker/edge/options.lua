@@ -227,7 +227,9 @@ core.register_action("forward_auth", {"http-req"}, function(txn)
         end
         return txn:done(reply)
     end
-    set_request_headers(txn)  -- which removes the identity headers that the client sent
+    if txn:get_var("txn.request_headers") then  -- they include the removal of unusual identity headers
+        set_request_headers(txn)
+    end
     for name in copied:gmatch("%S+") do
         local value = headers[name] and table.concat(headers[name], ", ")
         if value and value ~= "" then

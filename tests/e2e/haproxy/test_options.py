@@ -57,6 +57,12 @@ async def test_response_headers_reach_the_tasks_responses_and_our_own(rig):
     assert {"server", "x-note"} & (await rig.get("open.test")).headers.keys() == {"server"}
 
 
+async def test_the_usual_response_headers_replace_the_tasks(rig):
+    await rig.set_routes(plain(response_headers=(f"Content-Security-Policy={TEXT}", "X-Frame-Options=DENY")))
+    headers = (await rig.get(HOST, "/", "X-Reply-X-Frame-Options: SAMEORIGIN")).headers
+    assert (headers["content-security-policy"], headers["x-frame-options"]) == (TEXT, "DENY")
+
+
 async def test_the_largest_headers_fit_beside_large_bodies(rig):
     value = "v" * (MAX_HEADER_BYTES - 4)
 
