@@ -52,9 +52,10 @@ async def test_response_headers_reach_the_tasks_responses_and_our_own(rig):
     response = await rig.get(HOST, "/", "X-Reply-X-Frame-Options: SAMEORIGIN")
     assert (response.headers["x-note"], response.headers["x-frame-options"]) == (TEXT, "DENY")
     assert "server" not in response.headers
-    crashed = await rig.get(HOST, "/crash")
-    assert (crashed.status, crashed.headers["x-frame-options"]) == (502, "DENY")
     assert {"server", "x-note"} & (await rig.get("open.test")).headers.keys() == {"server"}
+    await rig.set_tasks(one=free_port())
+    refused = await rig.get(HOST)
+    assert (refused.status, refused.headers["x-frame-options"]) == (503, "DENY")
 
 
 async def test_the_usual_response_headers_replace_the_tasks(rig):
