@@ -249,7 +249,7 @@ class FakeCluster:
             runner.run(self._run_loops())
 
     async def _run_loops(self) -> None:
-        writer = DeployWriter(self.api_store, self.clock, self.id_source("service"))
+        writer = DeployWriter(self.api_store, self.clock, self.id_source("service"), dict)
         deploys = DeployController(self.store, self.clock, writer, _respond_ok)
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop.run()) for loop in (self.store, Allocator(self.store, self.clock), deploys)]
@@ -467,7 +467,7 @@ class FakeCluster:
 
     @property
     def _services_api(self) -> ServicesApi:
-        return ServicesApi(self.api_store, self.clock, self.id_source("service"))
+        return ServicesApi(self.api_store, self.clock, self.id_source("service"), dict)
 
     def rebalance(self, service: Service) -> Service:
         """Move the task in the highest slot to the last node, unless it is already there."""
