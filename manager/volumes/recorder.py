@@ -147,6 +147,10 @@ class VolumeClaimRecorder:
             if (claim := claim_change.after) is not None and self._with_volume_state(claim) != claim:
                 self._nodes.add(claim.node_id)  # a transfer or a user changed the claim, so check it again
         for service_change in commit.changes_to(SERVICES):
+            old, new = service_change.before, service_change.after
+            if old and new and new.has_added_volumes and old.sent_directories != new.sent_directories:
+                # Its running tasks may have gained the volume of a sent directory, which changes no stored task.
+                self._tasks.update(task.id for task in view.find(TASKS, "service_id", new.id) if task.is_wanted)
             if service_change.before is not None and service_change.after is None:
                 claims = claims_by(view, "service", service_change.before.name.casefold())
                 self._nodes.update(claim.node_id for claim in claims)

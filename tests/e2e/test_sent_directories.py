@@ -20,6 +20,7 @@ from tests.e2e.test_upgrade import start_on
 from tests.support.builders import commit_all
 from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
 from tests.support.projects import write_files
+from tests.support.restic_repositories import create_repositories
 
 pytestmark = [
     pytest.mark.e2e,
@@ -183,8 +184,11 @@ async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(
 async def test_a_backup_restores_uploads_and_settings(swarm, tmp_path):
     web = {"volumes": ["./site:/www"], "x-swarmpy": {"backup": {}}}
     files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1", "site/settings": "default"})
+    key, volume = new_recovery_key(os.urandom), SentDirectory("/www", "./site", "./site").volume("wiki")
+    (tmp_path / "target").mkdir()
+    create_repositories(tmp_path / "target", key, volume)
     add = ("backup", "target", "add", "--recovery-key-file=-", "main", str(tmp_path / "target"))
-    await swarm.manager.cli(*add, stdin=new_recovery_key(os.urandom).encode())
+    await swarm.manager.cli(*add, stdin=key.encode())
     await run(f"{DEPLOY} compose.yaml wiki")
     (task,) = await swarm.running("wiki_web", 1)
     shell(swarm, task, "printf saved >/www/settings; printf photo >/www/upload")
@@ -193,7 +197,7 @@ async def test_a_backup_restores_uploads_and_settings(swarm, tmp_path):
     write_files(files, {"site/page": "2"})
     await run(f"{DEPLOY} compose.yaml wiki")
 
-    await run(f"volume restore --yes {SentDirectory('/www', './site', './site').volume('wiki')}")
+    await run(f"volume restore --yes {volume}")
     (task,) = await swarm.running("wiki_web", 1)
     assert shell(swarm, task, "cat /www/*") == "2savedphoto"
 

@@ -7,7 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICE_VERSIONS
+from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICE_VERSIONS, VOLUME_CLAIMS
 from swarmpy.model import features
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
@@ -63,6 +63,9 @@ async def test_the_first_upload_holds_a_replica_without_restarting_it(world):
     tasks = [one.id for one in world.cluster.serving(PHP)]
     await world.upload(world.other)
     assert [one.id for one in world.cluster.serving(PHP)] == tasks
+    assert [claim.node_name for claim in world.cluster.store.view().find(VOLUME_CLAIMS, "volume", SITE)] == [
+        world.other
+    ]
     assert Condition.FAILOVER_LOST in await world.conditions()
     await world.cluster.stop_leader()
     await world.cluster.elect_leader()
