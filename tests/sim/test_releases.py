@@ -194,7 +194,7 @@ class Simulation:
         self.cluster = FakeCluster(store, self.clock, self.script, with_scheduler=False)
         self.leadership = Leadership(store, self.clock, leader_changes)
         self.auditor = Auditor(store, self.clock)
-        self.api = ServicesApi(store, self.clock, random_source(10_000))
+        self.api = ServicesApi(store, self.clock, random_source(10_000), dict)
 
     def script(self, task: Task) -> TaskBehavior:
         version = self.store.view().get(SERVICE_VERSIONS, task.service_version_id)

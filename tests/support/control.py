@@ -249,7 +249,7 @@ class FakeCluster:
             runner.run(self._run_loops())
 
     async def _run_loops(self) -> None:
-        writer = DeployWriter(self.api_store, self.clock, self.id_source("service"), dict)
+        writer = DeployWriter(self.api_store, self.clock, self.id_source("service"))
         deploys = DeployController(self.store, self.clock, writer, _respond_ok)
         async with asyncio.TaskGroup() as group:
             tasks = [group.create_task(loop.run()) for loop in (self.store, Allocator(self.store, self.clock), deploys)]

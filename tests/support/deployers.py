@@ -60,7 +60,7 @@ class GuardedApis:
     def __init__(self, store, *checks):
         self.store, self.guarded = store, GuardedStore(store, checks=(*checks, check_changes), recorders=())
         parts = (self.guarded, FakeClock(), random_source())
-        self.services, self.networks = ServicesApi(*parts), NetworksApi(*parts)
+        self.services, self.networks = ServicesApi(*parts, dict), NetworksApi(*parts)
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)
         self.rollbacks = RollbacksApi(self.guarded, parts[1])
         self.config_versions = ConfigOrSecretUpdater(CONFIG, self.services, *parts)

@@ -29,7 +29,7 @@ def settled(_service: Service) -> RebalancePlan:
 async def test_rebalance_starts_an_update_without_changing_the_spec() -> None:
     async with api() as a:
         before = await a.create(web_spec())
-        services = ServicesApi(a.store, FakeClock(), random_source())
+        services = ServicesApi(a.store, FakeClock(), random_source(), dict)
         assert await services.rebalance("web", settled, "r1") == before
         begun = await services.rebalance("web", moving, "r2")
         assert begun.moves == (MOVE,)
@@ -45,7 +45,7 @@ async def test_rebalance_starts_an_update_without_changing_the_spec() -> None:
 async def test_rebalance_is_rejected_during_an_update() -> None:
     async with api() as a:
         service = await a.create(web_spec())
-        services = ServicesApi(a.store, FakeClock(), random_source())
+        services = ServicesApi(a.store, FakeClock(), random_source(), dict)
         for state, words in [(UpdateState.UPDATING, "an update is in progress"), (UpdateState.PAUSED, "is paused")]:
             await put(a.store, SERVICES, msgspec.structs.replace(service, update_status=UpdateStatus(state=state)))
             error = await expect_error(services.rebalance("web", moving, f"r{state}"))

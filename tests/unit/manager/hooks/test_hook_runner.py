@@ -53,7 +53,7 @@ class Swarm(FakeCluster):
     def __init__(self, store):
         super().__init__(store, FakeClock())
         self.random = random_source()
-        self.api = ServicesApi(store, self.clock, self.random)
+        self.api = ServicesApi(store, self.clock, self.random, dict)
 
     def leader(self):
         async def read_last_lines(task_id):

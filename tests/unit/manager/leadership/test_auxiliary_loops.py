@@ -172,7 +172,7 @@ async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fail
 
     async with running_store() as store:
         clock, silent_nodes = FakeClock(), [[]]
-        cluster, api = FakeCluster(store, clock), ServicesApi(store, clock, random_source())
+        cluster, api = FakeCluster(store, clock), ServicesApi(store, clock, random_source(), dict)
         await put(store, CLUSTERS, Cluster(id="c", feature_level=features.LEVEL))
         await cluster.add_nodes("n1")
         analyzer = RolloutAnalyzer(store, clock, lambda *_: (), lambda: silent_nodes[0])
