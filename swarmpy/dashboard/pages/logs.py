@@ -56,7 +56,7 @@ def _request_page(request: LogRequest, wanted: RequestFilter, parameters: dict[s
     words = [word for flag, value in options.items() if value for word in (flag, value)]
     words += [f"--{kind}" for kind in wanted.kinds if kind is not RequestKind.OTHER]
     name = wanted.route or wanted.service or wanted.stack or "all routes"
-    values = {
+    values: dict[str, object] = {
         "section": "logs",
         "name": f"Requests to {name}",
         "service": None,
