@@ -20,7 +20,14 @@ from typing import BinaryIO, Final
 
 from swarmpy.model.storage.engines import SQLITE_HEADER
 from swarmpy.model.storage.written_files import is_process_file
-from swarmpy.worker.volume.sent.merge import EMPTY_FILE, TaskChanges, Version, changed_paths, database_of
+from swarmpy.worker.volume.sent.merge import (
+    EMPTY_FILE,
+    SIDECAR_SUFFIXES,
+    TaskChanges,
+    Version,
+    changed_paths,
+    database_of,
+)
 from swarmpy.worker.volume.sent.tree import Tree
 
 _MISSING: Final = 0
@@ -59,6 +66,21 @@ def synchronize(first: Tree, second: Tree, ancestor: Tree, private: Container[st
         for tree in trees:
             if (status := tree.status(path)) is not None and stat.S_ISDIR(status.st_mode):
                 tree.remove(path)
+
+
+def link_plain_files(source: Tree, copy: Tree, ancestor: Tree) -> None:
+    """Do most of the first pass for an empty tree, much faster. `synchronize` then handles the special files."""
+    pending = [""]
+    while pending:
+        directory = pending.pop()
+        entries = source.entries(directory)
+        pending += (posixpath.join(directory, name) for name, inode in entries.items() if inode is _DIRECTORY)
+        files = (name for name, inode in entries.items() if inode and not name.endswith(SIDECAR_SUFFIXES))
+        names = [name for name in files if not is_process_file(name, stat.S_IFREG, 0)]
+        with contextlib.suppress(*_CHANGED_MEANWHILE, PermissionError):  # a file is gone, or is now a directory
+            for tree, origin in ((copy, source), (ancestor, copy)):
+                tree.copy_directories(origin, directory)
+                tree.link_names(origin, directory, names)
 
 
 def _add_directory(source: Tree, other: Tree, ancestor: Tree, path: str) -> None:

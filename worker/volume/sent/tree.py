@@ -13,7 +13,7 @@ import posixpath
 import shutil
 import stat
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 from typing import Final, Self
 
@@ -96,7 +96,7 @@ class Tree:
         while pending:
             directory = pending.popleft()
             for name, inode in self.entries(directory).items():
-                below = posixpath.join(directory, name)
+                below = f"{directory}/{name}" if directory else name
                 if inode is not None:
                     yield below
                 elif enters(below):
@@ -200,6 +200,12 @@ class Tree:
             os.link(name, _TEMPORARY, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
             os.rename(_TEMPORARY, name, src_dir_fd=parent, dst_dir_fd=parent)
             self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))  # left if both were the same file
+
+    def link_names(self, source: Tree, directory: str, names: Iterable[str]) -> None:
+        """Link files of a directory of another tree into the same directory here, which has none of them yet."""
+        source_parent, parent = source._directory(directory), self._directory(directory)
+        for name in names:
+            os.link(name, name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
 
     def link_or_copy(self, source: Tree, path: str) -> None:
         """Like `link`, but a regular file is copied if the trees are on different file systems."""

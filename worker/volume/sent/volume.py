@@ -45,7 +45,7 @@ from swarmpy.worker.volume.sent.merge import (
     sidecars,
 )
 from swarmpy.worker.volume.sent.project_files import grant_access, set_time, write_file
-from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, plan_retirement, synchronize
+from swarmpy.worker.volume.sent.sync import hold_write_ahead_log, link_plain_files, plan_retirement, synchronize
 from swarmpy.worker.volume.sent.tree import Tree
 from swarmpy.worker.volume.sent.written import WrittenFiles, clear_process_files, is_unchanged, search
 
@@ -266,7 +266,13 @@ class SentVolume:
         with self._data() as data:
             for path in ("", "/files", "/ancestor"):
                 data.make_directory(f"{_SCRATCH}{path}")
-            self._synchronize(_SCRATCH, ())
+            with (
+                data.subtree(CURRENT_TREE) as current,
+                data.subtree(f"{_SCRATCH}/files") as copy,
+                data.subtree(f"{_SCRATCH}/ancestor") as ancestor,
+            ):
+                link_plain_files(current, copy, ancestor)
+                synchronize(current, copy, ancestor, ())
             data.save(f"{_SCRATCH}/manifest", _encode(self._manifests[self._current]), is_durable=True)
             data.rename(_SCRATCH, f"{_STATE}/{number}")
         self._manifests[number], self._users[number] = self._manifests[self._current], []
@@ -296,7 +302,8 @@ class SentVolume:
                 write_file(tree, path, merged.files[path], archive)
             is_shared = any(user.task_id in live for users in self._users.values() for user in users)
             is_new_user = archive.name not in old.layers or access not in old.layers[archive.name].prepared_for
-            for path in archive.entries.keys() - plan.written:
+            written = set(plan.written)
+            for path in (path for path in archive.entries if path not in written):  # in order, for `Tree`'s cache
                 set_time(tree, path, old.files.get(path), merged.files[path])
                 if is_new_user:
                     grant_access(tree, path, access, is_shared=is_shared)
@@ -394,7 +401,10 @@ def _is_worth_rescuing(path: str, status: os.stat_result) -> bool:
 
 def _encode(record: object) -> bytes:
     """Encode a record as JSON, whose escapes can hold the file names that are not UTF-8."""
-    return json.dumps(msgspec.to_builtins(record), separators=(",", ":")).encode()
+    try:
+        return msgspec.json.encode(record)
+    except UnicodeEncodeError:
+        return json.dumps(msgspec.to_builtins(record)).encode()
 
 
 def _decode(data: Tree, path: str, kind: type[_T]) -> _T:
