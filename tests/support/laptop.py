@@ -6,7 +6,9 @@ import asyncio
 import os
 import shlex
 import subprocess
+from collections.abc import Awaitable, Callable
 from contextlib import asynccontextmanager
+from pathlib import Path
 
 from scripts.cluster.command_line import reject_stack_traces
 from scripts.cluster.node import PROGRAM
@@ -30,7 +32,7 @@ async def swarm_with_user_port(size):
         yield running
 
 
-async def laptop(swarm, tmp_path, *role):
+async def laptop(swarm: OverlaySwarm, tmp_path: Path, *role: str) -> Callable[..., Awaitable[str]]:
     """Return a function that runs a command where `tmp_path / "files"` is at a path that the nodes do not have."""
     token = await swarm.manager.cli("token", "create", *role, f"dev-{tmp_path.name[-8:]}")
     environ = {**os.environ, "SWARMPY_HOST": swarm.manager.address, "SWARMPY_TOKEN": token.out.strip()}

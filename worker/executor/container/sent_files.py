@@ -284,7 +284,7 @@ class SentFiles:
         warnings = []
         for replaced in sorted((self._catalog.local.data_dir(name).parent / REPLACED_DIR).glob("*")):
             with Tree(replaced) as tree:
-                found = await _run(list, tree.files_below(""))
+                found: list[str] = await _run(list, tree.files_below(""))
             paths, root = (
                 [directory.path_in_task(path) for path in found],
                 (replaced / directory.location, directory.target),

@@ -172,9 +172,10 @@ def _fits(tree: Tree, path: str) -> bool:
     """Return whether a file can be linked at a path: no directory is there, and no file is in a parent's place."""
     if (status := tree.status(path)) is not None:
         return not stat.S_ISDIR(status.st_mode)
-    while (path := posixpath.dirname(path)) and (status := tree.status(path)) is None:
-        pass
-    return status is None or stat.S_ISDIR(status.st_mode)
+    while path := posixpath.dirname(path):
+        if (parent := tree.status(path)) is not None:
+            return stat.S_ISDIR(parent.st_mode)
+    return True
 
 
 def hold_write_ahead_log(tree: Tree, path: str) -> BinaryIO | None:
