@@ -46,12 +46,20 @@ async def restore_directory(
     if not point.id:
         await run_tree_operation(swap.discard)
         return
+    if (url := repository.access.url).startswith("/") and await asyncio.to_thread(_is_inside, url, path):
+        raise precondition(
+            f"cannot replace {path}, because it has the backup target: restore it as a volume with --as, and copy that"
+        )
     await repository.points()  # fails soon if this node cannot reach the target
     await run_tree_operation(swap.prepare)
     await race(
         raise_when_full(swap.incoming, point, clock),
         repository.restore_directory(point, confined_to(swap.incoming, writable=True)),
     )
+
+
+def _is_inside(path: str, directory: str) -> bool:
+    return Path(path).resolve().is_relative_to(Path(directory).resolve())
 
 
 async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:

@@ -25,13 +25,14 @@ from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.model.storage.mounts import is_system_path, node_directory
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.parsing.engine_paths import map_engine_path
-from swarmpy.worker.backup.confine import confined_to
+from swarmpy.worker.backup.confine import confined_to, local_mounts_below
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.volume.api import VolumeApi
 from swarmpy.worker.volume.directory_swap import FILE_HOLDER_MODE, OWN_ENTRIES
 from swarmpy.worker.volume.file_copies import DATA, escape_pattern
 from swarmpy.worker.volume.host_paths import PathKind, examine_directories
+from swarmpy.worker.volume.mount_syscalls import mounts_below
 from swarmpy.worker.volume.store import VolumeStore
 
 _HOMES: Final = "directories"
@@ -97,12 +98,12 @@ def _open_directory(
     state_dir: Path, source: BackupSource, kind: PathKind, access: RepositoryAccess
 ) -> LocalSource | Omission:
     data = Path(source.path).resolve()
-    if is_system_path(str(data)) or data.is_relative_to(state_dir):
+    # Neither the node's keys nor the backups themselves belong in a service's backup.
+    own = (state_dir, *([Path(access.url).resolve()] if access.url.startswith("/") else ()))
+    if is_system_path(str(data)) or any(map(data.is_relative_to, own)):
         return Omission.SYSTEM_PATH
     if kind is PathKind.OTHER:
         return Omission.FILE_SERVER if data.is_dir() or data.is_file() else Omission.SYSTEM_PATH
-    # Neither the node's keys nor the backups themselves belong in a service's backup.
-    own = (state_dir, *([Path(access.url).resolve()] if access.url.startswith("/") else ()))
     exclude = (*source.exclude, OWN_ENTRIES, *(str(path.relative_to(data)) for path in own if data in path.parents))
     if source.max_bytes and _is_larger(data, source.max_bytes, exclude):
         return Omission.TOO_LARGE
@@ -125,14 +126,16 @@ def _is_larger(top: Path, max_bytes: int, exclude: Sequence[str]) -> bool:
     if top.is_file():
         return top.stat().st_size > max_bytes
     patterns, pending, size_bytes = [pattern.split("/") for pattern in exclude], [tuple[str, ...]()], 0
+    mounted = map(Path, mounts_below(top, Path("/proc/self/mountinfo").read_text(errors="surrogateescape")))
+    unsaved = {point.relative_to(top).parts for point in set(mounted).difference(local_mounts_below(top))}
     while pending and size_bytes <= max_bytes:
         parts = pending.pop()
         with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(top.joinpath(*parts)) as entries:
             for entry in entries:
-                if any(matches(pattern, (*parts, entry.name)) for pattern in patterns):
+                if (path := (*parts, entry.name)) in unsaved or any(matches(pattern, path) for pattern in patterns):
                     continue
                 if entry.is_dir(follow_symlinks=False):
-                    pending.append((*parts, entry.name))
+                    pending.append(path)
                 else:
                     size_bytes += entry.stat(follow_symlinks=False).st_size
     return size_bytes > max_bytes

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup import BackupPoint
-from swarmpy.worker.backup.restore import MIN_FREE_BYTES, restore_files
+from swarmpy.worker.backup.restore import MIN_FREE_BYTES, restore_directory, restore_files
 from tests.support.clock import FakeClock
 
 POINT = BackupPoint(id="a", size_bytes=5 << 30)
@@ -26,20 +26,26 @@ def set_free_space(monkeypatch, free_bytes):
 
 
 async def test_a_restore_stops_before_the_disk_is_full(data, monkeypatch):
-    async def restore_directory(point, wrapper):
+    async def restore(point, wrapper):
         (data.parent / "_restore/_data/half").mkdir(parents=True)
         await asyncio.Event().wait()
 
     set_free_space(monkeypatch, MIN_FREE_BYTES - 1)
     with pytest.raises(SwarmError, match=r"the backup is 5GiB.* --node"):
-        await restore_files(SimpleNamespace(restore_directory=restore_directory), POINT, data, FakeClock())
+        await restore_files(SimpleNamespace(restore_directory=restore), POINT, data, FakeClock())
     assert not list(data.iterdir())
 
 
 async def test_a_backup_cannot_make_the_volume_a_link_to_another_directory(data):
-    async def restore_directory(point, wrapper):
+    async def restore(point, wrapper):
         (data.parent / "_restore/_data").symlink_to(data.parent)
 
     with pytest.raises(SwarmError, match="cannot restore into"):
-        await restore_files(SimpleNamespace(restore_directory=restore_directory), POINT, data, FakeClock())
+        await restore_files(SimpleNamespace(restore_directory=restore), POINT, data, FakeClock())
     assert not data.is_symlink()
+
+
+async def test_a_restore_does_not_move_the_backup_target_aside(tmp_path):
+    repository = SimpleNamespace(access=SimpleNamespace(url=str(tmp_path / "backups")))
+    with pytest.raises(SwarmError, match="it has the backup target"):
+        await restore_directory(repository, POINT, str(tmp_path), "transfer", FakeClock())
