@@ -13,7 +13,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, VOLUME_TRANSFERS, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
 from swarmpy.manager.volumes.replica_data import gathering_notes
@@ -68,7 +68,9 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
             visible = view if caller.is_admin else FilteredView(view, caller)
             response.notes.extend([*notes, *gathering_notes(view, spec, None if before is None else before.spec)])
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
-            response.notes.extend(renamed_stack_notes(visible, spec) if before is None else ())
+            response.notes.extend(
+                renamed_stack_notes(visible, spec, view.all(VOLUME_TRANSFERS)) if before is None else ()
+            )
             response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))
         # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
         # only the digest of an image in the deployer's own stack.

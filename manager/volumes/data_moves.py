@@ -43,6 +43,7 @@ from swarmpy.model.storage.mounts import (
     normalize_source,
 )
 from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
+from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.members import has_members, member_names, missing_members
 from swarmpy.model.workload.service import Service, ServiceVersion
@@ -360,16 +361,17 @@ def _second_writer_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
         )
 
 
-def renamed_stack_notes(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+def renamed_stack_notes(view: StoreView, spec: ServiceSpec, transfers: Collection[VolumeTransfer]) -> Iterator[str]:
     """Yield a note for each new volume, if the same service in another stack has data in a matching volume.
 
     The user may have renamed the stack. This is a note and not a warning, because a second copy of a stack, such as one
-    for staging, looks exactly the same.
+    for staging, looks exactly the same. A volume that one of `transfers` has filled is not new.
     """
     stack = spec.labels.get(STACK_LABEL)
     if not stack or not (kept := renames.kept_volumes(spec)):
         return
     own = {data.claim.source for data in replica_data(view, spec)}
+    own.update(volume for transfer in transfers if transfer.is_committed for volume in transfer.volumes)
     for mount in renames.stack_volumes(spec):
         is_new = mount in kept and mount.source not in own and not claims_by(view, "volume", mount.source)
         if is_new and (names := sorted(set(_volumes_in_other_stacks(view, spec, stack, mount.source)))):

@@ -7,11 +7,12 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState, TaskState
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
+from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.support.users import grant
@@ -209,6 +210,15 @@ async def test_a_renamed_stack_is_told_where_its_data_is(project):
     assert note in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, "data: {name: shop_data}", db=DB)
     assert "renamed" not in (await project.deploy("store")).err
+
+
+async def test_a_restored_copy_is_not_called_new(project):
+    await deploy_with_data(project)
+    copy = VolumeTransfer("t", kind=TransferKind.RESTORE, volumes=("pr_data",), step=TransferStep.ENDED)
+    for is_committed in (False, True):
+        await put(project.api.store, VOLUME_TRANSFERS, replace(copy, is_committed=is_committed))
+        plan = await project.run("stack plan --resolve-image never pr", status=2)
+        assert ("pr_data is new" in plan.err) is not is_committed
 
 
 async def test_another_stack_cannot_start_a_second_database_server_on_a_volume(project):
