@@ -163,6 +163,7 @@ class TaskRuntime:
         )
         records = ContainerRecordStore(node_env.state_dir / "worker" / "containers")
         self.runner = self._make_runner(self._make_executors(), records)
+        self.logs.is_confined = self.runner.is_confined
         self.runner.operations.resources.set_available(self._resources)
         self.api = self._make_api(records)
 

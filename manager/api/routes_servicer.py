@@ -16,13 +16,14 @@ from swarmpy.manager.certificates.needs import HostCertificates, NeededCertifica
 from swarmpy.manager.certificates.orders import EdgeNodes
 from swarmpy.manager.certificates.rows import update_row
 from swarmpy.manager.certificates.status import SET_DNS_PROVIDER, replace_secret_fix, route_statuses, wildcard_statuses
+from swarmpy.manager.policy.drill import END_COMMAND
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.manager.policy.routes import all_routes, edge_settings
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import ISSUER_KEYS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.networking.certificate import INTERNAL_ROOT
-from swarmpy.model.networking.route import EdgeSpec, TlsMode
+from swarmpy.model.networking.route import TlsMode
 from swarmpy.model.networking.route_status import EdgeNodeStatus, RouteListing
 from swarmpy.rpc.convert import pack
 from swarmpy.util.clock import Clock
@@ -70,7 +71,7 @@ class RoutesServicer(edge_pb2_grpc.RoutesServicer):
             if route is None:
                 raise not_found(f"no route has the host {host[:255]}: see `swarmpy route ls`")
             row = certificates.row(certificates.owner(route, host))
-            _check_renewable(host, certificates.needed().get(row.id), certificates.settings)
+            _check_renewable(host, certificates.needed().get(row.id), certificates)
             number = 1 + row.renewals_requested
             update_row(tx, row.id, renewals_requested=number)
             return number
@@ -84,13 +85,15 @@ def _public_problems(node: EdgeNodeStatus) -> tuple[str, ...]:
     return closed or (node.problems and _HIDDEN_PROBLEMS)
 
 
-def _check_renewable(host: str, need: NeededCertificate | None, settings: EdgeSpec) -> None:
+def _check_renewable(host: str, need: NeededCertificate | None, certificates: HostCertificates) -> None:
     if need is None:
         raise precondition(f"{host} has no certificate, because its route has `tls=off`")
     if need.tls is TlsMode.SECRET:
         fix = replace_secret_fix(need.secret_name)
         raise precondition(f"the certificate of {host} comes from secret {need.secret_name}: {fix}")
-    if not need.source and settings.acme_email:
+    if need.tls is TlsMode.ACME and certificates.is_drill:
+        raise precondition(f"cannot renew {host}, because this swarm is a drill: see `{END_COMMAND}`")
+    if not need.source and certificates.settings.acme_email:
         raise precondition(f"cannot renew {host} without a DNS provider: an admin must run {SET_DNS_PROVIDER}")
     if not need.source:
         raise precondition(

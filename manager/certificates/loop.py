@@ -32,6 +32,7 @@ from swarmpy.manager.certificates.schedule import (
     replacement_time,
 )
 from swarmpy.manager.certificates.status import replace_secret_fix
+from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.policy.routes import ROUTE_TABLES, affects_routes, edge_settings, find_dns_secret, find_secret
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CERTIFICATES, ISSUER_KEYS
@@ -103,13 +104,15 @@ class CertificateLoop:
         blocked = self._orders.nodes_without_port() if any(need.tls is TlsMode.ACME for need in needs.values()) else []
         settings = _settings_digest(view, blocked)
         self._cancel_outdated_attempts(needs, settings)
-        uses_dns = self._orders.dns.start_due_work(group, self._changed.set)
+        may_order = not is_drill(view)  # a drill shares the original's DNS zone, ACME account and rate limits
+        uses_dns = may_order and self._orders.dns.start_due_work(group, self._changed.set)
         if not needs and not view.all(CERTIFICATES) and not uses_dns:
             return None
         times = {host: due_at(view.get(CERTIFICATES, host), need, settings, now) for host, need in needs.items()}
         due = sorted((host for host, at in times.items() if at <= now), key=times.__getitem__)
-        self._start_attempts(group, [host for host in due if needs[host].tls is TlsMode.ACME], needs, settings)
-        self._start_renewal_check(group, needs, now)
+        if may_order:
+            self._start_attempts(group, [host for host in due if needs[host].tls is TlsMode.ACME], needs, settings)
+            self._start_renewal_check(group, needs, now)
         await self._update_unused(needs, now)
         local = [host for host in due if needs[host].tls is not TlsMode.ACME][:BATCH_SIZE]
         if any(need.tls is TlsMode.INTERNAL for need in needs.values()) and not _has_valid_root(view, now):

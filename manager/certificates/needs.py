@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Final, NamedTuple
 
+from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.policy.routes import edge_settings, find_secret
 from swarmpy.manager.store.tables import CERTIFICATES
@@ -42,7 +43,7 @@ class HostCertificates:
     """
 
     def __init__(self, view: StoreView) -> None:
-        self._view, self.settings = view, edge_settings(view)
+        self._view, self.settings, self.is_drill = view, edge_settings(view), is_drill(view)
 
     @property
     def listed_wildcards(self) -> list[RouteSpec]:

@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.certificates.needs import HostCertificates, NeededCertificate
 from swarmpy.manager.certificates.schedule import is_from_the_future
+from swarmpy.manager.policy.drill import END_COMMAND
 from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.certificate import Certificate
@@ -60,6 +61,8 @@ def _status(certificates: HostCertificates, route: RouteSpec, host: str, now: fl
     problem, fix = (failure.problem, failure.fix) if failure is not None else _current_problem(row, need, now)
     if route.is_wildcard and certificates.settings.acme_email and need.tls is TlsMode.ACME and not need.source:
         problem, fix = "a wildcard needs a DNS provider, and none is set", f"have an admin run {SET_DNS_PROVIDER}"
+    elif certificates.is_drill and need.tls is TlsMode.ACME and need.source and now >= row.renew_at:
+        problem, fix = "this swarm is a drill, which orders no certificates", f"see `{END_COMMAND}`"
     if not row.chain_pem:
         state = CertificateState.FAILED if problem else CertificateState.PENDING
     elif is_from_the_future(row.chain_pem, now):

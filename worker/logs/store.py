@@ -60,11 +60,13 @@ class TaskLog:
         thread: LogWriteThread,
         sender: LogSender | None,
         taps: Sequence[AttachOutputBuffer],
+        is_confined: Callable[[], bool],
     ) -> None:
         """
         Args:
             sender: the log driver's sender, which gets a copy of each line.
             taps: attached readers that get the raw output live. The list may change at any time.
+            is_confined: returns whether the task runs in a drill, whose lines must not reach production's receivers.
         """
         self._directory = directory
         self._taps = taps
@@ -72,7 +74,7 @@ class TaskLog:
         self._ignores_backpressure = False
         self.buffer = LogBuffer(LogFile(directory / "logs", options), thread, clock, self.resume)
         self._last_error_lines: deque[bytes] = deque(maxlen=MAX_LINES)
-        self._sender = sender
+        self._sender, self._is_confined = sender, is_confined
         self.closed = False
         self._splitters = {stream: LineSplitter() for stream in Stream}
         self._descriptors: dict[Stream, int] = {}
@@ -174,7 +176,7 @@ class TaskLog:
             last = islice((piece for piece in reversed(pieces) if piece.strip()), MAX_LINES)
             self._last_error_lines.extend(reversed([piece[:MAX_LINE_BYTES] for piece in last]))
         self.buffer.append(stream, pieces)
-        if self._sender is not None:
+        if self._sender is not None and not self._is_confined():
             self._sender.append(stream, pieces)
 
 
@@ -182,7 +184,7 @@ class LogStore:
     """Manages the logs under `tasks/`. A log is open while its task is prepared or running.
 
     `archive` holds the logs of removed tasks, in the directory `logs/` next to `tasks/`. `requests` holds the
-    logs of routes.
+    logs of routes. `is_confined` says whether a task, given by its id, runs in a drill.
     """
 
     def __init__(
@@ -205,6 +207,7 @@ class LogStore:
         self.drivers = drivers or LogDrivers(clock, random.Random())
         self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
         self.requests = RequestLogStore(tasks_directory.with_name("requests"), lambda: self.archive.settings, clock)
+        self.is_confined: Callable[[str], bool] = lambda _: False
         self._thread = thread or LogWriteThread()
         self._tasks = tasks_directory
         self._clock = clock
@@ -362,9 +365,9 @@ class LogStore:
                     raise
                 _log.warning("log_driver_failed", task=task_id, error=str(error))
                 options, sender = log_options(LogDriver()), None
-            taps = self._taps.setdefault(task_id, [])
+            taps, is_confined = self._taps.setdefault(task_id, []), partial(self.is_confined, task_id)
             try:
-                log = TaskLog(self._tasks / task_id, options, self._clock, self._thread, sender, taps)
+                log = TaskLog(self._tasks / task_id, options, self._clock, self._thread, sender, taps, is_confined)
             except OSError:
                 if sender is not None:
                     sender.close()

@@ -479,6 +479,10 @@ class TaskRunner:
             if tracked.status.state >= TaskState.STARTING and not tracked.status.state.is_stopped
         ]
 
+    def is_confined(self, task_id: str) -> bool:
+        """Return whether a task, which may be in the process of being removed, runs in a drill."""
+        return (tracked := self._tasks.get(task_id)) is not None and tracked.assignment.is_confined
+
     def tasks_with_files(self) -> list[Assignment]:
         """Return the started tasks, and the stopped ones whose containers' files wait for their successors."""
         return [*self.started_tasks(), *(tracked.assignment for tracked in self._tasks.values() if tracked.holds_files)]

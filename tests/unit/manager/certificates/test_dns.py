@@ -23,14 +23,16 @@ from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.certificates.schedule import DAY_S
 from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.dispatcher.edge import EdgeSet
-from swarmpy.manager.store.tables import DNS_ZONES
+from swarmpy.manager.policy.drill import end_drill
+from swarmpy.manager.store.tables import CLUSTERS, DNS_ZONES
+from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.networking.route import AcmeDnsSpec, EdgeSpec, RouteSpec, TlsMode
 from swarmpy.model.networking.route_status import EdgeNodeStatus
 from swarmpy.security.server_certificates import parse_bundle
 from tests.support.certificates import set_routes, set_secret, set_settings
 from tests.support.clock import FakeClock, settle
 from tests.support.dns_provider import FakeCa, FakeDns, run_inline
-from tests.support.store import running_store
+from tests.support.store import put, running_store
 
 APEX, WILDCARD, PREVIEW = "example.test", "*.example.test", "pr-1.example.test"
 WITHOUT_DNS = EdgeSpec(acme_email="ops@example.test", acme_directory="https://ca.test/dir")
@@ -352,3 +354,14 @@ def test_malformed_credentials_are_not_quoted(data):
 def test_the_manager_loads_no_dns_library():
     code = "import sys, swarmpy.manager.manager; print(*{'dns', 'lexicon', 'tldextract'} & sys.modules.keys())"
     assert subprocess.run([sys.executable, "-c", code], capture_output=True, check=True).stdout.split() == []
+
+
+async def test_a_drill_neither_orders_certificates_nor_changes_dns_records(rig):
+    await put(rig.store, CLUSTERS, replace(get_cluster(rig.store.view()), is_drill=True))
+    async with rig.leading():
+        await rig.route(WILDCARD, RouteSpec(APEX, 80, tls=TlsMode.INTERNAL))
+        assert (rig.served(), rig.dns.actions) == ({APEX: APEX}, [])
+        assert "drill" in rig.status(WILDCARD).problem
+        await rig.store.update(end_drill)
+        await rig.wait()
+    assert rig.served() == {APEX: APEX, WILDCARD: WILDCARD}

@@ -104,10 +104,12 @@ async def test_open_is_idempotent(store: LogStore, log: TaskLog) -> None:
     assert store.get("task") is None
 
 
-async def test_lines_go_to_the_log_driver_and_the_local_file(tmp_path: Path) -> None:
+async def test_lines_go_to_the_local_file_and_outside_a_drill_to_the_log_driver(tmp_path: Path) -> None:
     clock = FakeClock()
     drivers = LogDrivers(clock, random.Random(1), local_syslog=str(tmp_path / "syslog"))
     store = LogStore(tmp_path, clock, drivers=drivers)
+    confined = {"task"}
+    store.is_confined = confined.__contains__
     (tmp_path / "task").mkdir()
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as receiver:
         receiver.bind(str(tmp_path / "syslog"))
@@ -115,13 +117,16 @@ async def test_lines_go_to_the_log_driver_and_the_local_file(tmp_path: Path) -> 
             running = group.create_task(store.run())
             log = store.open("task", LogDriver("syslog", {"tag": "{{.Name}}"}), lambda: LogSource("task", "web"))
             said = os.open(log.fifo(Stream.STDOUT), os.O_WRONLY)
+            os.write(said, b"in a drill\n")
+            log.drain()
+            confined.clear()
             os.write(said, b"last words")
             os.close(said)
             await store.finish("task")
             await settle()
             assert receiver.recv(4096).endswith(b"]: last words\n")
             running.cancel()
-    assert texts(store.directory("task")) == ["last words"]
+    assert texts(store.directory("task")) == ["in a drill\n", "last words"]
 
 
 @pytest.mark.parametrize("follow", [False, True])
