@@ -13,6 +13,7 @@ from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.secret_variables import variable_reference
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
@@ -63,18 +64,21 @@ class LiveSettings(NamedTuple):
     hosts: frozenset[str] = frozenset({SITE})
     is_restricted: bool = False
     published: frozenset[int] = frozenset()
+    has_login: bool = False
 
     @classmethod
     def of(cls, spec: ServiceSpec) -> LiveSettings:
         is_restricted = any(route.allow for route in spec.routes if route.host == SITE)
         hosts = frozenset(route.host for route in spec.routes)
-        return cls(spec.mode.replicas, hosts, is_restricted, frozenset(port.published for port in spec.endpoint.ports))
+        published = frozenset(port.published for port in spec.endpoint.ports)
+        return cls(spec.mode.replicas, hosts, is_restricted, published, any(r.forward_auth for r in spec.routes))
 
     def applied_to(self, spec: ServiceSpec) -> ServiceSpec:
         """Return the spec with these settings, on the port on which its image listens."""
         port = listening_port(spec.task.container.image)
+        restrictions = {"allow": OFFICE, "forward_auth": ForwardAuthSpec(spec.name, port) if self.has_login else None}
         routes = tuple(
-            RouteSpec(host, port, tls=TlsMode.INTERNAL, allow=OFFICE if self.is_restricted and host == SITE else ())
+            RouteSpec(host, port, tls=TlsMode.INTERNAL, **(restrictions if self.is_restricted and host == SITE else {}))
             for host in sorted(self.hosts)
         )
         targets = {SITE_PORT: port, METRICS_PORT: METRICS_PORT}

@@ -157,7 +157,11 @@ class Operations(Actor):
         changes = {"hosts": live.hosts ^ {"www.example"}, "is_restricted": not live.is_restricted}
         changes["published"] = live.published ^ {self.rng.choice([shop.SITE_PORT, shop.METRICS_PORT])}
         name, value = self.rng.choice(list(changes.items()))
-        await self._change_live(self.rng.choice([ADMIN, DEPLOYER]), live._replace(**{name: value}))
+        live = live._replace(**{name: value})
+        if name == "is_restricted":
+            is_finalized = get_cluster(self.cluster.store.view()).feature_level >= features.LEVEL
+            live = live._replace(has_login=live.is_restricted and is_finalized)
+        await self._change_live(self.rng.choice([ADMIN, DEPLOYER]), live)
 
     @operation(0.5)
     async def scale(self) -> None:
@@ -369,7 +373,10 @@ class Operations(Actor):
         assert after.spec != before.spec, "rule 4: an undo that changed nothing reported success"
         if before.name == WEB and after.spec.task == before.spec.task:  # so the user asked to undo a live setting
             live = LiveSettings.of(after.spec)
-            self.model.live = live._replace(is_restricted=live.is_restricted or self.model.live.is_restricted)
+            kept = {
+                name: getattr(live, name) or getattr(self.model.live, name) for name in ("is_restricted", "has_login")
+            }
+            self.model.live = live._replace(**kept)
         assert not self._has_old_password(after) or any(shop.SECRET in one for one in messages), (
             "rule 1: an old password is back, silently"
         )
