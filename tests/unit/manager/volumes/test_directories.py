@@ -277,9 +277,13 @@ async def test_a_database_does_not_get_a_second_replica_by_mistake(source, field
         (database(LOCAL, image="postgres"), ["backup_missing"]),
         (database(LOCAL, image="app"), []),
         (database(REMOTE, image="postgres"), []),
+        (database("/srv/app.sqlite3", image="app"), ["backup_missing"]),
+        (database("/srv/app.conf", image="app"), []),
     ],
 )
 async def test_a_database_in_a_directory_is_reported_to_have_no_backup(spec, conditions):
     async with reporting_swarm() as swarm:
+        files = ("/srv/app.sqlite3", "/srv/app.conf")
+        await swarm.report_directories({LOCAL: True, REMOTE: False} | dict.fromkeys(files, False), files)
         await swarm.deploy(spec)
         assert [issue.condition for issue in backup_issues(swarm.store.view(), 0.0)] == conditions
