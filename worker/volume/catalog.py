@@ -20,7 +20,8 @@ from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.removed_volume import deletion_time
 from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL, owning_stack
-from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL
+from swarmpy.model.storage.volume_transfer import TRANSFER_LABEL, staging_name
+from swarmpy.model.workload.helper_services import loader_name
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import short_id
@@ -365,9 +366,13 @@ class VolumeCatalog:
 def _is_unclaimed_copy(volume: Volume) -> bool:
     """Return whether a restore or an import has created a volume that belongs to no stack, and that is still unused.
 
-    It takes the labels of its first mount, as a volume that the mount has created would.
+    It takes the labels of its first mount, as a volume that the mount has created would. The task that loads a dump
+    does not count, since it belongs to the original's stack.
     """
-    return TRANSFER_LABEL in volume.labels and not volume.used_at and not owning_stack(volume.labels)
+    transfer_id = volume.labels.get(TRANSFER_LABEL)
+    if transfer_id is None or volume.name.endswith(staging_name("", transfer_id)) or owning_stack(volume.labels):
+        return False
+    return not volume.used_at or loader_name("", transfer_id) in volume.used_by
 
 
 def _check_owner(found: Volume, wanted: Volume) -> None:

@@ -12,7 +12,9 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.removed_volume import MAX_KEPT_S, deletion_time, kept_until, original_name, removed_name
 from swarmpy.model.storage.volume import is_volume_name
+from swarmpy.model.storage.volume_claim import slot_key
 from swarmpy.model.storage.volume_transfer import replaced_name, staging_name
+from swarmpy.model.workload.helper_services import loader_name
 from swarmpy.worker.volume.expiry import CHECK_INTERVAL_S, delete_expired_volumes
 from swarmpy.worker.volume.store import Volume
 from tests.support.clock import FakeClock
@@ -149,6 +151,9 @@ async def test_a_restore_has_the_age_of_the_volume_unless_the_backup_is_older(no
 async def test_a_restored_copy_belongs_to_the_stack_that_first_mounts_it(node):
     async with node.transfers.open_staging("t1", "pr_data", {}):
         pass
+    # The task that loads a dump has the labels of the original's stack.
+    await node.catalog.provide(Volume(name=staging_name("pr_data", "t1"), labels={STACK_LABEL: "shop"}))
+    node.volumes.record_use(staging_name("pr_data", "t1"), slot_key(loader_name("shop_db", "t1"), 1))
     await node.transfers.swap("t1", ["pr_data"])
     node.volumes.ensure("pr_by_hand")
     for name, stack in (("pr_data", "pr"), ("pr_data", "other"), ("pr_by_hand", "pr")):
