@@ -78,7 +78,6 @@ from swarmpy.model.workload.run_once import find_stopped_task, may_run_once
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
 
-REBOOT_STUCK_S: Final = 600.0
 """How long one step of a reboot may wait. Until then, a node that is rebooting is not reported as down."""
 JOIN_GRACE_S: Final = 30.0
 """How long a new node may take to connect before it counts as down."""
@@ -337,7 +336,7 @@ def _record_paused_upgrade(findings: DetectedIssues, view: StoreView, upgrade: U
 
 def _check_node(view: StoreView, node: Node, report: StatsReport | None, now: float) -> _Checks:
     if (reboot := node.reboot) is not None and not reboot.is_canceled:
-        is_overdue = now - reboot.since >= REBOOT_STUCK_S
+        is_overdue = reboot.is_overdue(now)
         if reboot.step is RebootStep.FAILED or (reboot.message and is_overdue):
             summary, found = "holds up the reboots", advice.for_stuck_reboot(view, node, reboot)
             yield _IssueDetails(Condition.REBOOT_STUCK, Severity.WARNING, summary, found, reboot.since)

@@ -8,6 +8,7 @@ from functools import cached_property
 from swarmpy.manager.orchestrator.data_facts import DataFacts
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.version_facts import VersionFacts
+from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import stays_with_volumes
@@ -142,10 +143,12 @@ class NodeFacts:
     def moves_for_reboot(self, task: Task) -> bool:
         """Return whether a task must move only because its node is cordoned, as for a reboot.
 
-        A task that is tied to volumes on that node does not move.
+        A task that is tied to data on that node does not move.
         """
         node = self.get(task.node_id)
         if node is None or not node.is_cordoned or node.is_drained or not task.slot:
+            return False
+        if stays_with_files(self._view(), task):
             return False
         version = self._versions.get(task.spec_version)
         return version is None or not stays_with_volumes(self._view(), version)

@@ -20,7 +20,9 @@ from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
-from swarmpy.model.states import FileFate, Runtime, TaskState
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.desired_slots import SHUTTING_DOWN, is_shutting_down
+from swarmpy.model.states import FileFate, KeptFiles, Runtime, TaskState, VolumeAffinity
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
 
@@ -68,7 +70,21 @@ def is_awaited(task: Task, slot_tasks: Sequence[Task]) -> bool:
     if heirs:
         return not any(map(_has_run, heirs)) and any(heir.desired_state <= TaskState.RUNNING for heir in heirs)
     later = (other for other in slot_tasks if other.created_at > task.created_at)
-    return task.desired_state <= TaskState.RUNNING and all(other.desired_state > TaskState.RUNNING for other in later)
+    will_restart = task.desired_state <= TaskState.RUNNING or task.desired_reason.endswith(SHUTTING_DOWN)
+    return will_restart and all(other.desired_state > TaskState.RUNNING and not _has_run(other) for other in later)
+
+
+def stays_with_files(view: StoreView, task: Task) -> bool:
+    """Return whether a replica stays on a node that is paused or rebooted, because its container has data."""
+    earlier = None if _has_run(task) or not task.continues else view.get(TASKS, task.continues)
+    holder = earlier if earlier is not None and task.node_id in ("", earlier.node_id) else task
+    version = view.get(SERVICE_VERSIONS, task.service_version_id) if holder.kept_files is KeptFiles.DATA else None
+    return version is not None and version.task.placement.volume_affinity is not VolumeAffinity.NONE
+
+
+def takes_restarts(node: Node) -> bool:
+    """Return whether a node that may take no other tasks takes those that `stays_with_files`."""
+    return node.is_ready and not (node.is_drained or node.description.is_outdated or is_shutting_down(node))
 
 
 def file_fate(view: StoreView, service: Service, task: Task) -> FileFate:

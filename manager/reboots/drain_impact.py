@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
+from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
 from swarmpy.manager.reboots.plan import stays_with_its_data, tasks_by_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
@@ -84,6 +85,8 @@ def describe_interruption(view: StoreView, node: Node, service: Service, tasks: 
     effect = f"lack {len(tasks)} of its replicas" if any(task.is_endpoint for task in others) else "be down"
     if verb and any(stays_with_its_data(view, task) for task in tasks):
         source = next((f" ({mount.source})" for mount in local_mounts(spec.task) if "{{" not in mount.source), "")
+        if not source and any(stays_with_files(view, task) for task in tasks):
+            source = " (in its container; the volume affinity `none` lets it move)"
         return f"{name} will {effect} while node {node.name} {verb}, because its data{source} is there"
     if verb and has_no_other_node(view, service, node):
         return f"{name} will {effect} while node {node.name} {verb}, because no other node can take it"

@@ -28,6 +28,7 @@ from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.membership.restarts import HandOver, may_restart
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations, describe_blocker
+from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
@@ -128,6 +129,10 @@ def canceled(view: StoreView, node: Node, reboot: NodeReboot, now_s: float) -> N
 
 def stays_with_its_data(view: StoreView, task: Task) -> bool:
     """Return whether a replica stops for its node's reboot, instead of moving."""
+    return bool(task.slot) and (stays_with_files(view, task) or _stays_with_volumes(view, task))
+
+
+def _stays_with_volumes(view: StoreView, task: Task) -> bool:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     return bool(task.slot) and version is not None and stays_with_volumes(view, version)
 
@@ -145,7 +150,7 @@ def tasks_by_service(view: StoreView, node: Node) -> list[tuple[Service, list[Ta
 def conflicts(view: StoreView, node: Node, reboot: NodeReboot) -> Iterator[str]:
     """Yield the obstacles to a node's reboot that only an admin can remove."""
     for service, tasks in tasks_by_service(view, node):
-        staying = [task for task in tasks if stays_with_its_data(view, task)]
+        staying = [task for task in tasks if _stays_with_volumes(view, task)]
         if staying and node.spec.availability is Availability.PAUSE:
             yield f"it is paused, so {service.name} could not return to its data there: set its availability to active"
         if not reboot.is_forced and (faults := describe_faults(_faults_after_boot(node, service))):
@@ -220,7 +225,10 @@ class NodeRebootPlanner:
             return None
         if not node.is_ready or reports_shutdown(node):
             is_skipped = step is RebootStep.WAITING and node.is_down and node.manager is None
-            return self.proceed(None, () if is_skipped else [f"waits for the node to come back{self._unlock_hint()}"])
+            # The new message also wakes the scheduler, which then moves the replicas that wait only for their files.
+            still = "still " if self.reboot.is_overdue(self.now_s) else ""
+            message = f"{still}waits for the node to come back{self._unlock_hint()}"
+            return self.proceed(None, () if is_skipped else [message])
         if step is RebootStep.REBOOTING:
             return self._order(leader_since_s)
         if Capability.REBOOT not in node.description.capabilities:

@@ -7,9 +7,10 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
+from swarmpy.manager.policy.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
-from swarmpy.manager.scheduler.filters import NodeRequirements, rejection_reason
+from swarmpy.manager.scheduler.filters import NodeRequirements, check_ready, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -88,12 +89,12 @@ def place_near_data(
 
 
 def place_near_files(
-    view: StoreView, node_set: NodeSet, requirements: NodeRequirements, tasks: Iterable[Task]
+    view: StoreView, node_set: NodeSet, requirements: NodeRequirements, tasks: Iterable[Task], now_s: float
 ) -> PlacementResult:
     """Assign each restart to the node that has its container's files. Omitted tasks may go anywhere.
 
-    A task waits only for a restart of that node's swarmpyd. Files from starts do not keep a new version from trying
-    another node.
+    A task waits only for a restart of that node's swarmpyd or, if it has data, for a planned reboot. Files from starts
+    do not keep a new version from trying another node.
     """
     nodes = _NodesWithPlannedTasks(view, node_set, requirements)
     chosen: dict[str, str] = {}
@@ -110,12 +111,23 @@ def place_near_files(
         overlaps = earlier.is_wanted and earlier.kept_files is KeptFiles.FROM_STARTS
         if overlaps and (task.restarts >= MAX_FAILED_STARTS or info is None or rejection_reason(requirements, info)):
             continue
-        if info is not None and _returns_shortly(info):
-            message = f"waits for node {info.node.name}, which has its container's files: its swarmpyd is restarting"
+        stays = info is not None and stays_with_files(view, task)
+        is_restart = info is not None and stays and takes_restarts(info.node)
+        if info is not None and not is_restart and (cause := _brief_absence(info, now_s, has_data=stays)):
+            message = f"waits for node {info.node.name}, which has its container's files: {cause}"
             waiting[PendingReason(message, (Reason.WAITING_FOR_VOLUME,))].append(task.id)
-        elif nodes.try_to_assign(task, earlier.node_id) is None:
+        elif nodes.try_to_assign(task, earlier.node_id, is_restart=is_restart) is None:
             chosen[task.id] = earlier.node_id
     return PlacementResult(chosen, waiting)
+
+
+def _brief_absence(info: NodeInfo, now_s: float, *, has_data: bool) -> str:
+    """Return why a node is worth waiting for, for the sake of a container's own files; empty if it is not."""
+    node = info.node
+    is_expected = node.is_ready or (node.reboot is not None and not node.reboot.is_overdue(now_s))
+    if has_data and node.is_cordoned and node.maintenance is not None and not node.is_drained and is_expected:
+        return f"the node is {node.cordon_reason}"
+    return "its swarmpyd is restarting" if _returns_shortly(info) else ""
 
 
 def nodes_with_unclaimed_data(
@@ -207,13 +219,17 @@ class _NodesWithPlannedTasks:
         self._changed: dict[str, NodeInfo] = {}
         self._discounted: set[str] = set()
 
-    def try_to_assign(self, task: Task, node_id: str) -> PendingReason | None:
-        """Count the task on the node and return None, or return why the node does not take it."""
+    def try_to_assign(self, task: Task, node_id: str, *, is_restart: bool = False) -> PendingReason | None:
+        """Count the task on the node and return None, or return why the node does not take it.
+
+        With `is_restart`, the node may be paused or cordoned.
+        """
         if node_id not in self._node_set.nodes:
             return PendingReason("the node was removed", (Reason.NO_NODE,))
         replaced = self._footprints(self._predecessors(task), node_id)
         info = self._without(node_id, replaced)
-        obstacle = rejection_reason(self._requirements, info)
+        tests = (test for test in self._requirements.filters if not is_restart or test is not check_ready)
+        obstacle = next(filter(None, (test(self._requirements, info) for test in tests)), None)
         if obstacle is not None:
             return PendingReason(unavailable_reason(info) or obstacle.message, obstacle.causes)
         info.count(self._requirements.need, 1)

@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from swarmpy.manager.policy import drill
+from swarmpy.manager.policy.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
@@ -365,7 +366,7 @@ class Scheduler:
             others = self._take(requirements, others, following)
         # A replica's volumes, and the services that it shares them with, come before its container's own files.
         free = (task for task in others if sharers is None and not (affinities and affinities[task.id].claims))
-        staying = place_near_files(view, self._node_set, requirements, free)
+        staying = place_near_files(view, self._node_set, requirements, free, now_s)
         if staying.nodes or staying.waiting:
             others = self._take(requirements, others, staying)
         rest = self._choose_nodes(requirements, others, affinities, sharers) if others else PlacementResult({})
@@ -614,7 +615,7 @@ def _may_unblock_tasks(change: RowChange[Node]) -> bool:
     if before is None or after is None:
         return True
     if not after.is_ready:
-        return (before.state, before.absence) != (after.state, after.absence)
+        return (before.state, before.absence, before.reboot) != (after.state, after.absence, after.reboot)
     if (before.maintenance_step, before.is_off_mesh) != (after.maintenance_step, after.is_off_mesh):
         return True
     return (before.state, before.spec, before.description) != (after.state, after.spec, after.description)
@@ -632,11 +633,12 @@ def _assign_tasks(
         skipped, transfers, deploys = [], holding_transfers(tx), holding_deploys(tx)
         for task_id, node_id in nodes.items():
             task, node = tx.get(TASKS, task_id), tx.get(NODES, node_id)
-            if task is None or not is_waiting(task) or node is None or not node.takes_tasks_now:
+            if task is None or not is_waiting(task) or node is None:
                 skipped.append(task_id)
                 continue
+            is_taken = node.takes_tasks_now or (takes_restarts(node) and stays_with_files(tx, task))
             # Since the node was chosen, a volume transfer or a deploy may have begun to hold the task back.
-            if held_by(tx, transfers, task) or is_held(deploys, task):
+            if not is_taken or held_by(tx, transfers, task) or is_held(deploys, task):
                 skipped.append(task_id)
                 continue
             assigned = msgspec.structs.replace(

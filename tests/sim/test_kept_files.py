@@ -15,13 +15,15 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import CLUSTERS
 from swarmpy.model.cluster.cluster import ClusterSpec
-from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec, UpdateConfig
-from swarmpy.model.states import Availability, FileFate, KeptFiles, TaskState, UpdateOrder
+from swarmpy.model.cluster.reboot import REBOOT_STUCK_S
+from swarmpy.model.spec.service_spec import ContainerSpec, Placement, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.states import Availability, FileFate, KeptFiles, ModeKind, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import MANAGER, simulated_cluster
 from tests.sim.production.model import ADMIN, Model, image
 from tests.sim.production.rules import TaskObserver
 from tests.sim.production.shop import Shop
+from tests.sim.production.sick_nodes import _FAULTS
 from tests.sim.production.virtual_time import VirtualTimeLoop
 from tests.sim.production.worker import Process, Worker
 
@@ -94,6 +96,7 @@ class Replica:
     async def write(self) -> None:
         self.expected.add(number := next(self.numbers))
         self.node.files.setdefault(self.process.id, set()).add(number)
+        self.node._set_status(self.process, kept_files=KeptFiles.DATA)
 
     async def crash(self) -> None:
         self.node.crash(self.process)
@@ -132,10 +135,26 @@ class Replica:
         await self.shop.set_availability(name, Availability.ACTIVE)
         return True
 
+    async def reboot(self) -> None:
+        await self.cluster.wait(5)  # the node reports the files
+        await self.shop.reboot(self.node.name)
+        await self.shop.finish()
+
+    async def crash_while_paused(self) -> None:
+        name = self.node.name
+        await self.shop.set_availability(name, Availability.PAUSE)
+        await self.crash()
+        await self.settle()
+        await self.shop.set_availability(name, Availability.ACTIVE)
+
     async def step(self) -> None:
         """Run a random operation. Those that return True may move the replica."""
         operations = (self.crash, self.crash_during_election, self.fail_starts, self.update, self.lose_node, self.drain)
-        operation, before = self.rng.choice((*operations, *[self.write] * 4)), self.node
+        operations += (self.reboot, self.crash_while_paused)
+        await self.check(self.rng.choice((*operations, *[self.write] * 5)))
+
+    async def check(self, operation) -> None:
+        before = self.node
         may_move = await operation()
         await self.settle()
         if may_move and self.node is not before:
@@ -145,22 +164,86 @@ class Replica:
         assert self.expected.isdisjoint(self.node.rescued), operation.__name__
 
 
-async def run(seed: int) -> None:
-    rng, model = random.Random(seed), Model()
-    async with simulated_cluster(TaskObserver(model), worker_class=FileWorker) as cluster:
-        shop = Shop(cluster, model)
-        await shop.change(CLUSTERS, "c", spec=ClusterSpec(task_history_limit=rng.choice((0, 1, 5))))
-        update = UpdateConfig(order=rng.choice(list(UpdateOrder)))
-        await shop.create(
-            ServiceSpec(name=APP, task=TaskSpec(container=ContainerSpec(image=image(0))), update=update), APP
-        )
-        replica = Replica(shop, rng)
-        await replica.settle()
-        for _ in range(STEPS):
-            await replica.step()
+def simulate(steps, seed: int = 0, *, history: int | None = None, **fields) -> None:
+    async def run() -> None:
+        rng, model = random.Random(seed), Model()
+        async with simulated_cluster(TaskObserver(model), worker_class=FileWorker) as cluster:
+            shop, limit = Shop(cluster, model), rng.choice((0, 1, 5)) if history is None else history
+            await shop.change(CLUSTERS, "c", spec=ClusterSpec(task_history_limit=limit))
+            update = UpdateConfig(order=rng.choice(list(UpdateOrder)))
+            spec = ServiceSpec(name=APP, task=TaskSpec(container=ContainerSpec(image=image(0))), update=update)
+            await shop.create(spec, APP, **fields)
+            replica = Replica(shop, rng)
+            await replica.settle()
+            await steps(replica)
+
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        runner.run(run())
+
+
+def placed(**placement) -> TaskSpec:
+    return TaskSpec(container=ContainerSpec(image=image(0)), placement=Placement(**placement))
+
+
+ON_WORKERS = (f"node.id!={MANAGER}",)
 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_each_file_is_in_the_task_or_rescued_unless_an_update_dropped_it(seed):
-    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
-        runner.run(run(seed))
+    async def steps(replica):
+        for _ in range(STEPS):
+            await replica.step()
+
+    simulate(steps, seed)
+
+
+@pytest.mark.parametrize("history", [0, 5])
+@pytest.mark.parametrize("kind", [ModeKind.REPLICATED, ModeKind.GLOBAL])
+def test_files_outlast_a_planned_reboot(kind, history):
+    async def steps(replica):
+        await replica.write()
+        await replica.cluster.wait(5)
+        assert f"{APP} will be down" in " ".join(await replica.shop.impact(replica.node.name))
+        await replica.check(replica.reboot)
+
+    fields = {"mode": ServiceMode(kind=kind), "task": placed(constraints=("node.id==w1",))}
+    simulate(steps, history=history, **(fields if kind.is_global else {}))
+
+
+def test_a_replica_with_data_restarts_on_its_paused_node():
+    async def steps(replica):
+        await replica.write()
+        await replica.check(replica.crash_while_paused)
+
+    simulate(steps)
+
+
+@pytest.mark.parametrize("affinity", [None, VolumeAffinity.NONE])
+def test_a_replica_moves_if_it_opts_out_or_its_rebooted_node_is_overdue(affinity):
+    async def steps(replica):
+        await replica.write()
+        await replica.cluster.wait(5)
+        (home := replica.node).boot_time_s = float("inf")
+        await replica.shop.reboot(home.name)
+        await replica.cluster.wait(REBOOT_STUCK_S / 2)
+        assert len(replica.cluster.serving(APP)) == (1 if affinity else 0)
+        await replica.cluster.wait(REBOOT_STUCK_S)
+        assert replica.node is not home
+
+    simulate(steps, task=placed(constraints=ON_WORKERS, **({"volume_affinity": affinity} if affinity else {})))
+
+
+@pytest.mark.parametrize("has_data", [True, False])
+def test_a_new_leader_leaves_only_a_task_with_data_on_its_faulty_node(has_data):
+    async def steps(replica):
+        if has_data:
+            await replica.write()
+        await replica.cluster.wait(5)
+        home = replica.node
+        await replica.cluster.stop_leader()
+        home.fall_sick(_FAULTS[0], can_stop=True)
+        await replica.cluster.elect_leader()
+        await replica.settle()
+        assert (replica.node is home) is has_data
+
+    simulate(steps, task=placed(constraints=ON_WORKERS))

@@ -6,13 +6,12 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.alerts.issues import REBOOT_STUCK_S
 from swarmpy.manager.reboots.plan import ORDER_TIMEOUT_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.upgrades import requests
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.node import Capability, Node
-from swarmpy.model.cluster.reboot import RebootStep
+from swarmpy.model.cluster.reboot import REBOOT_STUCK_S, RebootStep
 from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
 from swarmpy.model.spec.service_spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState

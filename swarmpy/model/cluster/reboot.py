@@ -10,6 +10,7 @@ REBOOT_REQUIRED: Final = "reboot-required"
 
 It is reported as a capability because managers of every release store capabilities.
 """
+REBOOT_STUCK_S: Final = 600.0
 MAX_NODES: Final = 100
 """How many nodes one request may queue, so that it fits in a transaction."""
 
@@ -46,6 +47,9 @@ class NodeReboot(Model, frozen=True):
     replicas: dict[str, int] = {}
     is_forced: bool = False
     is_canceled: bool = False
+
+    def is_overdue(self, now_s: float) -> bool:
+        return now_s - self.since >= REBOOT_STUCK_S
 
     @property
     def has_begun(self) -> bool:

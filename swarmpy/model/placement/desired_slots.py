@@ -37,6 +37,7 @@ class DesiredSlot(NamedTuple):
     reason: str = ""
 
 
+SHUTTING_DOWN = "shutting down"
 HELD = DesiredSlot(DesiredSlotState.HELD)
 LEFT = DesiredSlot(DesiredSlotState.LEFT)
 
@@ -77,7 +78,7 @@ def is_shutting_down(node: Node) -> bool:
 def shutdown_reason(node: Node) -> str:
     """Return the message that explains why the tasks are stopped on a node that is shutting down or being emptied."""
     is_for_mesh = node.is_off_mesh or node.maintenance is not node.reboot
-    return f"node {node.name} is {(is_for_mesh and node.cordon_reason) or 'shutting down'}"
+    return f"node {node.name} is {(is_for_mesh and node.cordon_reason) or SHUTTING_DOWN}"
 
 
 def reports_shutdown(node: Node) -> bool:
