@@ -61,7 +61,9 @@ class StartPeriod(NamedTuple):
 
 def is_process_file(name: str, mode: int, size_bytes: int) -> bool:
     """Return whether a file is a PID file or a socket, which means nothing once its process has exited."""
-    is_named_so = name.endswith((".pid", ".sock.lock")) or name in ("pid", "pidfile")
+    if stat.S_ISLNK(mode):
+        return name == "SingletonLock"  # Chrome's link to its host and PID, which blocks it under any other hostname
+    is_named_so = name.endswith((".pid", ".sock.lock")) or name in ("pid", "pidfile", "RUNNING_PID")
     return stat.S_ISSOCK(mode) or (is_named_so and stat.S_ISREG(mode) and size_bytes <= _MAX_PID_FILE_BYTES)
 
 

@@ -2,8 +2,9 @@
 
 The trees share their files through hard links, so a write to an existing file shows in both at once. Only new, renamed
 and deleted files need work. A third tree, the *ancestor*, links to the files as they were after the last pass. It shows
-which side has changed a name, and keeps inode numbers from being reused. A name that both sides have changed is left
-alone, until one of the trees is retired.
+which side has changed a name, and keeps inode numbers from being reused. If both sides have replaced a file, the later
+one wins, as in one directory. A name that both have created, or a database that both have replaced, is left alone until
+one of the trees is retired.
 """
 
 from __future__ import annotations
@@ -15,10 +16,10 @@ import os
 import posixpath
 import stat
 import struct
-from collections.abc import Collection, Container, Iterator
+from collections.abc import Callable, Collection, Container, Iterator
 from typing import BinaryIO, Final
 
-from swarmpy.model.storage.engines import SQLITE_HEADER
+from swarmpy.model.storage.engines import DATABASE_SUFFIXES, SQLITE_HEADER
 from swarmpy.model.storage.written_files import is_process_file
 from swarmpy.worker.volume.sent.merge import (
     EMPTY_FILE,
@@ -27,9 +28,13 @@ from swarmpy.worker.volume.sent.merge import (
     Version,
     changed_paths,
     database_of,
+    sidecars,
 )
 from swarmpy.worker.volume.sent.tree import Tree
 
+SQLITE_MIN_PAGE_BYTES: Final = 512
+_HoldLog = Callable[[Tree, str], bool]
+_DATABASE_FILES: Final = (*DATABASE_SUFFIXES, *SIDECAR_SUFFIXES)
 _MISSING: Final = 0
 _DIRECTORY: Final = None
 _CHANGED_MEANWHILE: Final = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
@@ -37,8 +42,13 @@ _WAL_VERSION_OFFSET: Final = 18
 _SQLITE_SHARED_LOCK: Final = struct.pack("hhqqi4x", fcntl.F_RDLCK, os.SEEK_SET, 0x40000002, 510, 0)
 
 
-def synchronize(first: Tree, second: Tree, ancestor: Tree, private: Container[str]) -> None:
-    """Apply each tree's changes to the other. `private` has the paths at which their versions of the project differ."""
+def synchronize(first: Tree, second: Tree, ancestor: Tree, private: Container[str], hold_log: _HoldLog) -> None:
+    """Apply each tree's changes to the other.
+
+    Args:
+        private: the paths at which their versions of the project differ.
+        hold_log: called before a possible database is shared. It returns True if it has begun to hold that one's log.
+    """
     trees, pending, deleted = (first, second, ancestor), [""], []
     while pending:
         directory = pending.pop()
@@ -55,7 +65,7 @@ def synchronize(first: Tree, second: Tree, ancestor: Tree, private: Container[st
                     if before:
                         ancestor.remove(path)
                 elif _DIRECTORY not in (one, other):
-                    _synchronize_file(first, second, ancestor, path, (one, other, before))
+                    _synchronize_file(trees, path, (one, other, before), hold_log)
                 elif before is _DIRECTORY or before in (one, other) or not (one or other):
                     if before is _DIRECTORY and one != other:
                         deleted.append(path)
@@ -75,7 +85,7 @@ def link_plain_files(source: Tree, copy: Tree, ancestor: Tree) -> None:
         directory = pending.pop()
         entries = source.entries(directory)
         pending += (posixpath.join(directory, name) for name, inode in entries.items() if inode is _DIRECTORY)
-        files = (name for name, inode in entries.items() if inode and not name.endswith(SIDECAR_SUFFIXES))
+        files = (name for name, inode in entries.items() if inode and not name.endswith(_DATABASE_FILES))
         names = [name for name in files if not is_process_file(name, stat.S_IFREG, 0)]
         with contextlib.suppress(*_CHANGED_MEANWHILE, PermissionError):  # a file is gone, or is now a directory
             for tree, origin in ((copy, source), (ancestor, copy)):
@@ -91,44 +101,54 @@ def _add_directory(source: Tree, other: Tree, ancestor: Tree, path: str) -> None
         tree.copy_directories(source, path)
 
 
-def _synchronize_file(first: Tree, second: Tree, ancestor: Tree, path: str, inodes: tuple[int | None, ...]) -> None:
-    one, other, before = inodes
+def _synchronize_file(trees: tuple[Tree, ...], path: str, inodes: tuple[int | None, ...], hold_log: _HoldLog) -> None:
+    (first, second, ancestor), (one, other, before) = trees, inodes
     if one == other == before:
         return
     if before is _DIRECTORY:
         ancestor.remove(path, recursive=True)
         before = _MISSING
-    if one == other:
-        source, target = first, None
-    elif before in (one, other):
+    replaceable = (_MISSING, _inode(ancestor, path) if before else _MISSING)
+    if one == other or before in (one, other):
         source, target = (first, second) if other == before else (second, first)
     elif _MISSING in (one, other):  # a new file beats a deletion
         source, target = (first, second) if one else (second, first)
+    elif before and (own := first.status(path)) and (others := second.status(path)):
+        if first.is_database(database_of(path)):
+            return
+        source, target = (first, second) if own.st_mtime_ns > others.st_mtime_ns else (second, first)
+        replaceable = (_MISSING, (others if source is first else own).st_ino)
     else:
         return
-    status = source.status(path)
-    if target is not None:
-        if status is not None and not _is_shareable(source, target, path, status):
-            return
-        if _inode(target, path) not in (_MISSING, _inode(ancestor, path)):
-            return  # a task has replaced it since the listing
-    for tree in filter(None, (target, ancestor)):
-        if status is None:
-            tree.remove(path)
-        else:
-            tree.link(source, path)
+    if one != other and not _may_pass_on(source, target, path):
+        return
+    if source.status(path) is None:
+        if _inode(target, path) in replaceable:  # otherwise a task has replaced it since the listing
+            target.remove(path)
+            ancestor.remove(path)
+        return
+    # The ancestor must get the same file as the target, or the next pass would undo a save that came in between.
+    with source.pinned(path) as (pinned, status):
+        database, size_bytes = database_of(path), status.st_size
+        may_be_database = database != path or (size_bytes and size_bytes % SQLITE_MIN_PAGE_BYTES == 0)
+        if may_be_database and hold_log(source, database):
+            for sidecar in sidecars(database):
+                _synchronize_file(trees, sidecar, tuple(_inode(tree, sidecar) for tree in trees), hold_log)
+        is_own = is_process_file(posixpath.basename(path), status.st_mode, size_bytes)
+        if (not is_own or stat.S_ISSOCK(status.st_mode)) and _inode(target, path) in (*replaceable, status.st_ino):
+            for tree in (ancestor,) if one == other else (target, ancestor):
+                tree.link(source, path, pinned)
 
 
-def _is_shareable(source: Tree, target: Tree, path: str, status: os.stat_result) -> bool:
-    """Return False for a file that would mislead the tasks of the other tree.
+def _may_pass_on(source: Tree, target: Tree, path: str) -> bool:
+    """Return False for a change to a database's sidecar that would mislead the tasks of the other tree.
 
     A rollback journal would outlast its transaction there, and SQLite would then undo that transaction.
     """
-    if is_process_file(posixpath.basename(path), status.st_mode, status.st_size) and not stat.S_ISSOCK(status.st_mode):
-        return False
     if (database := database_of(path)) == path or not _inode(source, database) or not source.is_database(database):
         return True
-    return not path.endswith("-journal") and _inode(source, database) == _inode(target, database)
+    is_shared = _inode(target, database) in (_MISSING, _inode(source, database))
+    return is_shared and not (path.endswith("-journal") and _inode(source, path))
 
 
 def _inode(tree: Tree, path: str) -> int:

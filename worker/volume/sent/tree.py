@@ -14,6 +14,7 @@ import shutil
 import stat
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final, Self
 
@@ -189,15 +190,21 @@ class Tree:
                 os.fsync(file.fileno())
         self.rename(temporary, path)
 
-    def link(self, source: Tree, path: str) -> None:
-        """Give the file of another tree the same path in this one, in place of any other file."""
+    def link(self, source: Tree, path: str, pinned: Path | None = None) -> None:
+        """Give the file of another tree the same path in this one, in place of any other file.
+
+        With `pinned`, that file is linked even if `source` has a newer one by now.
+        """
         self.copy_directories(source, posixpath.dirname(path))
         (source_parent, name), (parent, _) = source._locate(path), self._locate(path)
+        link = partial(
+            os.link, pinned or name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=bool(pinned)
+        )
         try:
-            os.link(name, name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
+            link(name)
         except FileExistsError:
             self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))
-            os.link(name, _TEMPORARY, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
+            link(_TEMPORARY)
             os.rename(_TEMPORARY, name, src_dir_fd=parent, dst_dir_fd=parent)
             self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))  # left if both were the same file
 

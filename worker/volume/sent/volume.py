@@ -54,6 +54,7 @@ _STATE: Final = ".swarmpy"
 _SCRATCH: Final = f"{_STATE}/scratch"
 _MAX_RECORD_BYTES: Final = 32 * 1024 * 1024
 _MAX_TREES: Final = 64
+_MAX_HELD_LOGS: Final = 256
 _T = TypeVar("_T")
 _log: Final = structlog.get_logger()
 
@@ -143,9 +144,10 @@ class SentVolume:
         user = User(task_id, archive.service, archive.name, archive.location, bool(archive.access.directory_mode))
         others = [other for other in self._users[number] if other != user]
         if user.is_writer:
-            is_shared = any(other.task_id in live and other.service != user.service for other in others)
+            running = {other.service for other in others if other.task_id in live}
             with self._tree(number) as tree:
-                clear_process_files(tree, user.location, self._manifests[number].files, keeps_live_sockets=is_shared)
+                project, is_shared = self._manifests[number].files, bool(running - {user.service})
+                clear_process_files(tree, user.location, project, keeps_live_sockets=is_shared, is_in_use=bool(running))
         self._save_users(number, [*others, user])
         return f"{self._path(number)}/{archive.location}"
 
@@ -272,7 +274,7 @@ class SentVolume:
                 data.subtree(f"{_SCRATCH}/ancestor") as ancestor,
             ):
                 link_plain_files(current, copy, ancestor)
-                synchronize(current, copy, ancestor, ())
+                synchronize(current, copy, ancestor, (), self._hold_log)
             data.save(f"{_SCRATCH}/manifest", _encode(self._manifests[self._current]), is_durable=True)
             data.rename(_SCRATCH, f"{_STATE}/{number}")
         self._manifests[number], self._users[number] = self._manifests[self._current], []
@@ -352,14 +354,19 @@ class SentVolume:
                 data.subtree(f"{directory}/files") as other,
                 data.subtree(f"{directory}/ancestor") as ancestor,
             ):
-                synchronize(current, other, ancestor, private)
+                synchronize(current, other, ancestor, private, self._hold_log)
 
     def _hold_logs(self) -> None:
         for number in self._manifests:
             with self._tree(number) as tree:
                 for path in self.written.databases:
-                    if path not in self._held_logs and (file := hold_write_ahead_log(tree, path)) is not None:
-                        self._held_logs[path] = file
+                    self._hold_log(tree, path)
+
+    def _hold_log(self, tree: Tree, path: str) -> bool:
+        is_new = path not in self._held_logs and len(self._held_logs) < _MAX_HELD_LOGS
+        if file := hold_write_ahead_log(tree, path) if is_new else None:
+            self._held_logs[path] = file
+        return file is not None
 
     def _import_plain_files(self, location: str) -> None:
         """Move the files that a user has imported at the top of the volume to where tasks see them."""

@@ -19,12 +19,12 @@ from swarmpy.model.storage.engines import is_disposable_directory
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.written_files import FileKind, StartPeriod, classify, is_process_file
 from swarmpy.worker.volume.sent.merge import EMPTY_FILE, Version
+from swarmpy.worker.volume.sent.sync import SQLITE_MIN_PAGE_BYTES
 from swarmpy.worker.volume.sent.tree import Tree
 
 MAX_ENTRIES: Final = 100_000
 """How many files a search visits, nearest to the top first. One that ends early assumes that there is data."""
 _MAX_DATABASES: Final = 64
-_SQLITE_MIN_PAGE_BYTES: Final = 512
 
 
 class WrittenFiles(msgspec.Struct):
@@ -71,7 +71,7 @@ def search(
         if key in known.settled or (file is not None and tree.content(path) == file.content):
             found.settled.add(key)
             continue
-        is_sqlite = status.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and tree.is_database(path)
+        is_sqlite = status.st_size % SQLITE_MIN_PAGE_BYTES == 0 and tree.is_database(path)
         kind = classify(f"/project/{path}", status.st_mode, status.st_size, is_sqlite=is_sqlite)
         if not status.st_size or kind not in (FileKind.DATABASE, FileKind.OTHER):
             continue
@@ -94,10 +94,15 @@ def is_unchanged(tree: Tree, project: Version) -> bool:
     return is_intact and all(tree.content(path, 0) in (None, EMPTY_FILE) for path in added)
 
 
-def clear_process_files(tree: Tree, location: str, project: Version, *, keeps_live_sockets: bool) -> None:
-    """Delete the PID files and sockets below `location`, which would keep a program from starting."""
+def clear_process_files(
+    tree: Tree, location: str, project: Version, *, keeps_live_sockets: bool, is_in_use: bool
+) -> None:
+    """Delete the PID files and sockets below `location`, which would keep a program from starting.
+
+    PostgreSQL's stays while another task uses the tree, since a server that loses it shuts down at once.
+    """
     for path in itertools.islice(tree.files_below(location), MAX_ENTRIES):
-        status = None if path in project else tree.status(path)
+        status = None if path in project or (is_in_use and path.endswith("/postmaster.pid")) else tree.status(path)
         if status is None or not is_process_file(posixpath.basename(path), status.st_mode, status.st_size):
             continue
         if not (keeps_live_sockets and _is_listening(tree, path)):

@@ -82,21 +82,68 @@ def test_a_database_that_the_old_task_changes_late_replaces_the_new_seed(node):
     assert read_files(new) == {"app.db": "rows"}
 
 
-def test_versions_side_by_side_use_one_write_ahead_log(node):
+@pytest.mark.parametrize(("name", "is_late"), [("app.db", False), ("app.db", True), ("tmp/app.db", False)])
+def test_versions_side_by_side_use_one_write_ahead_log(node, name, is_late):
     def run(site, statement):  # in another process, since POSIX locks belong to a process
         script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.executescript(sys.argv[2]); c.close()"
-        subprocess.run([sys.executable, "-c", script, (site / "app.db").resolve(), statement], check=True)
+        subprocess.run([sys.executable, "-c", script, (site / name).resolve(), statement], check=True)
 
     old = node.start("old", V1)
+    (old / "tmp").mkdir()
+    new = node.start("new", V2) if is_late else None
     run(old, "pragma journal_mode=wal; create table t(x)")
-    new = node.start("new", V2)
+    new = new or node.start("new", V2)
+    node.volume.synchronize()
     for site in (old, new, old):
         run(site, "insert into t values (1)")
-        assert (old / "app.db-wal").samefile(new / "app.db-wal")
+        assert (old / f"{name}-wal").samefile(new / f"{name}-wal")
     node.stop("old")
-    connection = sqlite3.connect((new / "app.db").resolve())
+    connection = sqlite3.connect((new / name).resolve())
     assert connection.execute("select count(*) from t").fetchall() == [(3,)]
     connection.close()
+
+
+def save(path, text, modified_at):
+    """Replace a file by renaming, as careful programs do."""
+    (temporary := path.with_suffix(".new")).write_text(text)
+    os.utime(temporary, (modified_at, modified_at))
+    temporary.replace(path)
+
+
+@pytest.mark.parametrize("order", [("old", "canary"), ("canary", "old")])
+def test_the_later_save_wins_if_both_versions_replace_a_file(node, order):
+    sites = node.start("old", V1), node.start("canary", V2)
+    for number, task in enumerate(order):
+        save(node.mount(task) / "app.cfg", task, 5000 + number)
+    node.volume.synchronize()
+    assert [(site / "app.cfg").read_text() for site in sites] == [order[-1]] * 2
+
+
+def test_a_save_during_a_pass_is_not_undone(node, monkeypatch):
+    old, canary, link = node.start("old", V1), node.start("canary", V2), os.link
+    save(old / "app.cfg", "first", 5000)
+
+    def link_and_save(*args, **options):
+        link(*args, **options)
+        monkeypatch.undo()
+        save(old / "app.cfg", "second", 5001)
+
+    monkeypatch.setattr(os, "link", link_and_save)
+    for _ in range(2):
+        node.volume.synchronize()
+    assert [(site / "app.cfg").read_text() for site in (old, canary)] == ["second"] * 2
+
+
+def test_a_start_clears_the_locks_of_chrome_and_play_but_not_that_of_a_running_postgres(node):
+    site = node.start("db", V1, service="db")
+    (site / "SingletonLock").symlink_to("old-host-7")
+    for name in ("RUNNING_PID", "postmaster.pid"):
+        (site / name).write_text("1")
+    node.start("psql", V1, service="db")
+    assert {path.name for path in site.iterdir()} - V1.keys() == {"postmaster.pid"}
+    for task in ("db", "psql"):
+        node.stop(task)
+    assert read_files(node.start("next", V1, service="db")) == V1
 
 
 def test_a_reader_of_a_subdirectory_sees_writes_at_once_and_keeps_its_own_files(node):
