@@ -71,7 +71,7 @@ def is_awaited(task: Task, slot_tasks: Sequence[Task]) -> bool:
         return not any(map(_has_run, heirs)) and any(heir.desired_state <= TaskState.RUNNING for heir in heirs)
     later = (other for other in slot_tasks if other.created_at > task.created_at)
     will_restart = task.desired_state <= TaskState.RUNNING or task.desired_reason.endswith(SHUTTING_DOWN)
-    return will_restart and all(other.desired_state > TaskState.RUNNING and not _has_run(other) for other in later)
+    return will_restart and all(other.desired_state > TaskState.RUNNING for other in later)
 
 
 def stays_with_files(view: StoreView, task: Task) -> bool:
