@@ -172,11 +172,21 @@ def plan_retirement(
             continue
         is_free = not kept_changes.is_changed(path) and not kept_changes.is_in_changed_database(path)
         may_replace = is_free and (is_database or path not in private) and path not in mounted and _fits(kept, path)
-        if may_replace or (path.endswith("-journal") and not mounted and _is_same(tree, kept, database_of(path))):
+        if may_replace or (path.endswith("-journal") and _can_roll_back(tree, kept, path, is_in_use=bool(mounted))):
             moved.append(path)
         elif tree.content(path, math.inf) != kept.content(path, math.inf):
             lost.append(path)
     return moved, lost
+
+
+def _can_roll_back(tree: Tree, kept: Tree, journal: str, *, is_in_use: bool) -> bool:
+    """Return whether a killed task's journal still fits the database in `kept`.
+
+    A later transaction there would have created its own journal, and so changed the directory.
+    """
+    own, directory = tree.status(journal), kept.status(posixpath.dirname(journal))
+    is_untouched = own is not None and directory is not None and directory.st_mtime_ns < own.st_mtime_ns
+    return _is_same(tree, kept, database_of(journal)) and (not is_in_use or (is_untouched and not kept.status(journal)))
 
 
 def _differences(tree: Tree, other: Tree) -> Iterator[str]:

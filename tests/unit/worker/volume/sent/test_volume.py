@@ -103,6 +103,19 @@ def test_versions_side_by_side_use_one_write_ahead_log(node, name, is_late):
     connection.close()
 
 
+@pytest.mark.parametrize("has_later_commit", [False, True])
+def test_the_journal_of_a_killed_task_passes_to_the_running_version_while_it_fits(node, has_later_commit):
+    old = node.start("old", V1)
+    (old / "app.db").write_text("half of a transaction")
+    new = node.start("new", V2)
+    (old / "app.db-journal").write_text("old pages")
+    os.utime(old / "app.db-journal", (5000, 5000))
+    os.utime(new, (0, 5001 if has_later_commit else 4999))
+    node.stop("old")
+    assert (new / "app.db-journal").exists() is not has_later_commit
+    assert node.rescued() == [("site/app.db-journal", "old pages")] * has_later_commit
+
+
 def save(path, text, modified_at):
     """Replace a file by renaming, as careful programs do."""
     (temporary := path.with_suffix(".new")).write_text(text)
