@@ -54,7 +54,7 @@ GZIP_SETTINGS: Final = (
     ".if version_before(2.8.1)",
     "tcp-response inspect-delay 24h",
     "tcp-response content lua.skip_compression if { res.hdr_cnt(content-length) eq 0 } "
-    "{ res.hdr_cnt(content-encoding) eq 0 }",
+    "{ res.hdr_cnt(content-encoding) eq 0 } { status ge 200 }",
     "http-response del-header content-encoding if { var(txn.uncompressed) -m found }",
     ".endif",
 )

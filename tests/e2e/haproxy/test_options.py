@@ -201,6 +201,19 @@ async def test_text_is_compressed_for_clients_that_accept_it(rig):
             assert (await rig.get(host, path, f"Accept-Encoding: {accepted}")).body == body
 
 
+@pytest.mark.parametrize("interim", [b"100 Continue", b"103 Early Hints"])
+async def test_a_tasks_own_encoding_survives_an_interim_response(rig, interim):
+    async def page(request):
+        request.transport.write(b"HTTP/1.1 %s\r\n\r\n" % interim)
+        return web.Response(body=gzip.compress(b"text"), headers={"Content-Encoding": "gzip"})
+
+    await rig.set_routes(plain(compress=True))
+    async with serving(page) as port, client_of(rig) as client:
+        await rig.set_tasks(one=port)
+        async with client.get("/") as response:
+            assert await response.read() == b"text"
+
+
 @pytest.mark.parametrize("kind", ["text/event-stream", "text/html", "application/json"])
 async def test_compression_delays_no_stream(rig, kind):
     received = asyncio.Queue()
