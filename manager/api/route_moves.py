@@ -7,11 +7,11 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.manager.api.deploy_records import latest_deploy
-from swarmpy.manager.policy.route_handovers import start_handover
-from swarmpy.manager.store.tables import SERVICES
+from swarmpy.manager.policy.route_handovers import last_given_up, start_handover
+from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.workload.service import Service
 
 
@@ -32,15 +32,18 @@ def specs_before_latest_deploy(view: StoreView, stack: str) -> list[ServiceSpec]
     return [record.before for record in latest_deploy(view, stack) if record.before is not None]
 
 
-def with_routes_taken_back(view: StoreView, service: Service, restored: ServiceSpec) -> ServiceSpec:
+def with_routes_taken_back(view: StoreView, present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
     """Return a service's present spec, plus the routes of its stack that a rollback to `restored` would take.
 
-    The rollback keeps the restrictions of the result, and so those that a route has gained under its other owner.
+    The rollback keeps the restrictions of the result, and so those that a route has gained under its other owner, even
+    if that service has been removed or rolled back first.
     """
-    wanted = _addresses(restored) - _addresses(service.spec)
-    others = view.find(SERVICES, "stack", service.stack) if service.stack and wanted else ()
-    taken = (route for other in others for route in other.spec.routes if route.address in wanted)
-    return replace(service.spec, routes=(*service.spec.routes, *taken))
+    stack, wanted = restored.labels.get(STACK_LABEL), _addresses(restored) - _addresses(present)
+    if not (stack and wanted):
+        return present
+    routes = last_given_up(view.find(ROUTE_HANDOVERS, "stack", stack))
+    routes |= {route.address: route for other in view.find(SERVICES, "stack", stack) for route in other.spec.routes}
+    return replace(present, routes=(*present.routes, *(routes[address] for address in sorted(wanted & routes.keys()))))
 
 
 def _addresses(spec: ServiceSpec) -> set[str]:

@@ -188,7 +188,7 @@ def restore_spec(
     Args:
         restored_from: the version that had the spec; 0 to find it.
     """
-    spec = keep_restrictions(with_routes_taken_back(tx, service, spec), spec)
+    spec = keep_restrictions(with_routes_taken_back(tx, service.spec, spec), spec)
     check_spec(tx, spec, service)
     check_credentials(spec, auth)
     check_feature_levels(tx, spec)

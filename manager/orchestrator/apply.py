@@ -16,6 +16,7 @@ from swarmpy.manager.policy.history import archive_version, inherited_source
 from swarmpy.manager.policy.kept_files import find_continued, keeps_container_files, template_matcher
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
+from swarmpy.manager.policy.route_handovers import leave_restrictions
 from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
@@ -159,6 +160,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         paused = UpdateStatus(state=UpdateState.PAUSED, started_at=service.updated_at, message=message)
         return msgspec.structs.replace(service, update_status=paused)
     number = service.spec_version + 1
+    leave_restrictions(tx, service)
     before, notes = automatic_rollback_spec(tx, service, service.previous_spec)
     copy = msgspec.structs.replace(
         previous,

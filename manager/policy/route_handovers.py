@@ -14,7 +14,7 @@ If the deploy fails and leaves the route without an owner, `api` keeps serving i
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -59,6 +59,20 @@ def start_handover(tx: Transaction, service: Service, addresses: Collection[str]
     routes = {route.address: route for route in (earlier.routes if earlier else ())} | routes
     row = RouteHandover(service.id, service.name, service.stack, tuple(routes.values()), tx.revision)
     (tx.create if earlier is None else tx.update)(ROUTE_HANDOVERS, row)
+
+
+def leave_restrictions(tx: Transaction, service: Service) -> None:
+    """Give the restrictions of a service that is rolling itself back to the former owners of its routes."""
+    owned = {route.address: route for route in service.spec.routes}
+    for row in list(tx.find(ROUTE_HANDOVERS, "stack", service.stack)):
+        routes = tuple(with_restrictions_of(owned.get(route.address, route), route) for route in row.routes)
+        if routes != row.routes:
+            tx.update(ROUTE_HANDOVERS, replace(row, routes=routes))
+
+
+def last_given_up(rows: Iterable[RouteHandover]) -> dict[str, RouteSpec]:
+    """Return each route of some hand-overs by its address, as its most recent owner had it."""
+    return {route.address: route for row in sorted(rows, key=lambda row: row.revision) for route in row.routes}
 
 
 def outgoing_routes(view: StoreView, service_id: str, spec: ServiceSpec | None = None) -> list[OutgoingRoute]:
@@ -122,7 +136,7 @@ def _stand_ins(view: StoreView) -> Iterator[ServedRoute]:
     if not (rows := sorted(view.all(ROUTE_HANDOVERS), key=lambda row: row.revision)):
         return
     by_host = {route.host: route for _, route in all_routes(view)}
-    claims, seen = claims_of_others(view.all(SERVICES), ""), set[str]()
+    claims, latest, seen = claims_of_others(view.all(SERVICES), ""), last_given_up(rows), set[str]()
     for row in rows:
         former = view.get(SERVICES, row.id)
         for route, successor in outgoing_routes(view, row.id):
@@ -134,6 +148,7 @@ def _stand_ins(view: StoreView) -> Iterator[ServedRoute]:
                     spec = replace(with_restrictions_of(owned, spec), redirect_from=owned.redirect_from)
                     yield ServedRoute(row.id, row.name, spec)
                 continue
+            spec = with_restrictions_of(latest[route.address], spec)
             if claims.conflict(spec):  # the names that redirected to it may have another use by now
                 spec = replace(spec, redirect_from=())
             if (can_serve or route.address not in seen) and not claims.conflict(spec):

@@ -72,7 +72,7 @@ def _lost_routes(spec: ServiceSpec, remaining: Mapping[str, RouteSpec]) -> Itera
         if (successor := remaining.get(route.address)) is None:
             yield f"route {route.address}"
             continue
-        for field in (field for field in RESTRICTIONS if field != "auth_headers"):
+        for field in RESTRICTIONS:
             if getattr(route, field) and not getattr(successor, field):
                 yield f"`{field.removesuffix('_s').replace('_', '-')}` from route {route.address}"
 

@@ -145,3 +145,17 @@ async def test_a_route_that_no_service_takes_is_removed_at_once(world):
     await app.start(service("api", 2, fate=SLOW), routed("site", 1, OTHER))
     await world.cluster.wait(5)
     assert (HOST in world.cluster.entry_node.routes, handovers(world)) == (False, [])
+
+
+@pytest.mark.parametrize("volume", ["", "data"])
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize("is_renamed", [False, True])
+@scenario
+async def test_an_undo_keeps_the_restrictions_that_the_failed_new_owner_had(world, volume, is_new, is_renamed):
+    app = await deployed(world, routed("api", 1, allow=(), volume=volume), *(() if is_new else (service("front", 1),)))
+    await app.start(
+        routed("front", 1, fate="-crash", volume=volume), *(() if is_renamed else (service("api", 1),)), prune=True
+    )
+    assert await world.cluster.wait_until(lambda: world.cluster.entry_node.routes[HOST][1].allow == OFFICE, 60)
+    async with responders(world.cluster):
+        assert (await app.finish()).result is not DeployResult.SUCCEEDED

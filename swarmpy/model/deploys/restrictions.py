@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.deploys.protection import keep_at_most_one, keep_backups, protection_warnings
 from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
+from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
 
@@ -33,9 +34,6 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
     "allow": _admits_more,
     "basic_auth": lambda present, restored: present.basic_auth not in ("", restored.basic_auth),
     "forward_auth": lambda present, restored: present.forward_auth not in (None, restored.forward_auth),
-    "auth_headers": lambda present, restored: (
-        bool(present.forward_auth) and present.auth_headers != restored.auth_headers
-    ),
     "maintenance": lambda present, restored: present.maintenance and not restored.maintenance,
     "hsts_s": lambda present, restored: bool(present.hsts_s) and not restored.hsts_s,
 }
@@ -43,10 +41,15 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
 
 
 def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
-    """Return `route` with each restriction of `strict` that it would loosen."""
-    return replace(
-        route, **{name: getattr(strict, name) for name, lifts in RESTRICTIONS.items() if lifts(strict, route)}
-    )
+    """Return `route` with each restriction of `strict` that it would loosen.
+
+    It has the identity headers of both, since a client could forge one that the tasks trust and the route omits.
+    """
+    kept = {name: getattr(strict, name) for name, lifts in RESTRICTIONS.items() if lifts(strict, route)}
+    own = (route.auth_headers or IDENTITY_HEADERS) if route.forward_auth else ()
+    if added := [name for name in strict.auth_headers if name.lower() not in map(str.lower, own)]:
+        kept["auth_headers"] = (*own, *added)
+    return replace(route, **kept)
 
 
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:

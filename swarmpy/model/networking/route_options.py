@@ -17,7 +17,7 @@ IDENTITY_HEADERS: Final = (
     *("Remote-User", "Remote-Groups", "Remote-Name", "Remote-Email"),  # Authelia
     *("X-Auth-Request-User", "X-Auth-Request-Groups", "X-Auth-Request-Email", "X-Auth-Request-Preferred-Username"),
     *("X-Authentik-Username", "X-Authentik-Groups", "X-Authentik-Name", "X-Authentik-Email", "X-Authentik-Uid"),
-    "X-Forwarded-User",
+    *("X-Authentik-Entitlements", "X-Forwarded-User"),
 )
 """The headers in which the usual auth services name the user."""
 

@@ -90,6 +90,7 @@ async def test_no_client_can_forge_an_identity(rig, auth):
     routes = plain(forward_auth=AUTH), plain(path="/role", forward_auth=AUTH, auth_headers=("X-Role", "Authorization"))
     await rig.set_routes(*routes, plain("open.test"), resolved=RESOLVED)
     names = ("Remote-User", "remote_user", "Remote.Groups", "X-Auth-Request-Email", "X-Role", "X_Role", "Authorization")
+    names += ("X-Authentik-Entitlements",)
     forged = [*(f"{name}: forged" for name in names), "Connection: Remote-User"]
 
     async def identity(host, path):

@@ -13,6 +13,7 @@ from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.policy.probation import entry_point_requests, first_request
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
 from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.validate import validate_service
@@ -75,6 +76,20 @@ async def test_a_rollback_keeps_forward_auth_and_undoes_other_options(a):
     web = await a.update(web, routed("web", "a:80,forward-auth=login:80,auth-header=User,rate-limit=1/h,compress"))
     (route,) = (await a.roll_back(web)).spec.routes
     assert format_options(route) == ["forward-auth=login:80", "auth-header=User"]
+
+
+@pytest.mark.parametrize(
+    ("earlier", "present", "expected"),
+    [
+        (",auth-header=User", "", ("User",)),
+        (",auth-header=User", ",auth-header=user,auth-header=Role", ("User", "Role")),
+        (",auth-header=User", ",auth-header=Role", ("User", "Role")),
+        ("", ",auth-header=Role", (*IDENTITY_HEADERS, "Role")),
+    ],
+)
+def test_a_rollback_keeps_the_identity_headers_that_either_version_trusts(earlier, present, expected):
+    specs = (routed("web", f"a:80,forward-auth=login:80{headers}") for headers in (present, earlier))
+    assert keep_restrictions(*specs).routes[0].auth_headers == expected
 
 
 def test_a_path_that_a_rollback_keeps_restricted_has_only_its_own_redirects():

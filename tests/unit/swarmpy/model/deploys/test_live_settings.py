@@ -27,7 +27,9 @@ def spec(image="app:1", *routes, ports=(), **fields):
 def test_every_route_option_is_known_to_restrict_requests_or_not():
     address, https = {"host", "path", "port", "backend_tls", "redirect_from"}, {"tls", "tls_secret"}
     unrestricted = {"strip_prefix", "keep_redirects", "timeout_s", "sticky", "http2", "prefers_http2"}
-    assert set(RouteSpec.__struct_fields__) == {*RESTRICTIONS, *address, *https, *unrestricted}
+    unrestricted |= {"request_headers", "response_headers", "compress", "redirects", "rate_limit"}
+    unrestricted |= {"error_page", "maintenance_page"}
+    assert set(RouteSpec.__struct_fields__) == {*RESTRICTIONS, "auth_headers", *address, *https, *unrestricted}
 
 
 def test_only_the_changed_labels_and_policy_fields_are_applied():
