@@ -40,8 +40,7 @@ EDGE_FLAGS: Final = (
     Flag(
         "route-large-headers",
         "",
-        f"Allow {LARGE_HEADER_LIMIT_KIB} KB of headers instead of {HEADER_LIMIT_KIB} KB, which is slower; "
-        "a change closes all connections to routes",
+        f"Allow {LARGE_HEADER_LIMIT_KIB} KB of headers instead of {HEADER_LIMIT_KIB} KB, which is slower",
     ),
     Flag(
         "route-proxy-protocol-from",
