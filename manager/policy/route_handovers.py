@@ -19,6 +19,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from swarmpy.manager.policy.kept_files import template_matcher
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import has_ready_task
 from swarmpy.manager.policy.routes import all_routes
@@ -107,6 +108,12 @@ def _can_serve(view: StoreView, service: Service | None, route: RouteSpec) -> bo
     return service is not None and (service.is_idle or has_ready_task(view, service, route.port))
 
 
+def _serves_with_own_version(view: StoreView, owner: Service, route: RouteSpec) -> bool:
+    """Return whether a route's requests would reach only the owner's current version. Older ones may lack the path."""
+    is_current = template_matcher(view, owner.id, owner.spec_version)
+    return _can_serve(view, owner, route) and not has_ready_task(view, owner, route.port, lambda n: not is_current(n))
+
+
 def end_finished_handover(tx: Transaction, service_id: str) -> None:
     """Forget the routes whose hand-over has ended, so that they never return to the service."""
     if (row := tx.get(ROUTE_HANDOVERS, service_id)) is None:
@@ -144,7 +151,7 @@ def _stand_ins(view: StoreView) -> Iterator[ServedRoute]:
             spec, can_serve = replace(route, tls=host.tls, tls_secret=host.tls_secret), _can_serve(view, former, route)
             if successor is not None:
                 owner, owned = successor
-                if can_serve and not _can_serve(view, owner, owned):
+                if can_serve and not _serves_with_own_version(view, owner, owned):
                     spec = replace(with_restrictions_of(owned, spec), redirect_from=owned.redirect_from)
                     yield ServedRoute(row.id, row.name, spec)
                 continue

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from msgspec.structs import replace
 
@@ -71,9 +71,11 @@ def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, Por
             yield task, aliases.get(task.spec_version, {})
 
 
-def has_ready_task(view: StoreView, service: Service, port: int) -> bool:
-    """Return whether a task of a service is ready for a route's requests to a target port."""
-    target, tasks = TargetPort(port), serving_tasks(view, service)
+def has_ready_task(
+    view: StoreView, service: Service, port: int, counts: Callable[[int], bool] = lambda _: True
+) -> bool:
+    """Return whether a task is ready for a route's requests to a target port. `counts` selects the spec versions."""
+    target, tasks = TargetPort(port), (pair for pair in serving_tasks(view, service) if counts(pair[0].spec_version))
     return any(task.may_be_serving and _listens_on(task, aliases.get(target, target)) for task, aliases in tasks)
 
 

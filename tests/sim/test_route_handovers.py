@@ -9,13 +9,15 @@ import pytest
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.spec.service_spec import UpdateConfig
+from swarmpy.model.states import UpdateOrder
 from tests.sim.production.model import ADMIN, OFFICE
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import APP, service
 from tests.sim.test_leader_deploys import deployed
 
 HOST, OTHER = "api.example", "other.example"
-SLOW = "-slowready"
+SLOW, START_FIRST = "-slowready", UpdateConfig(order=UpdateOrder.START_FIRST)
 NO_ROUTE, UNAVAILABLE = "no route", "503"
 
 
@@ -64,6 +66,17 @@ async def test_the_old_owner_serves_until_the_new_one_is_ready(world, api_releas
             await world.cluster.elect_leader()
         assert (await app.finish()).result is DeployResult.SUCCEEDED
     assert (served, handovers(world)) == (["api", "front"], [])
+
+
+@scenario
+async def test_the_new_owners_old_version_does_not_get_the_route(world):
+    app = await deployed(world, routed("api", 1), routed("front", 1, OTHER))
+    routes = (*routed("front", 1, OTHER).spec.routes, *routed("api", 1).spec.routes)
+    await app.start(service("front", 2, fate=SLOW, routes=routes, update=START_FIRST), service("api", 1))
+    await world.cluster.wait(20)
+    assert world.cluster.entry_node.routes[HOST][0] == world.cluster.service("app_api").id
+    assert (await app.finish()).result is DeployResult.SUCCEEDED
+    assert world.cluster.entry_node.routes[HOST][0] == world.cluster.service("app_front").id
 
 
 def ordered(taker, holder, depends_on_holder):
