@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarmpy.compose import traefik_middlewares as middlewares
 from swarmpy.compose.order import StackService
-from swarmpy.compose.traefik_middlewares import Translation, split_list
+from swarmpy.compose.traefik_middlewares import Translation, listed, split_list
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.parsing.routes import format_options
@@ -27,6 +27,7 @@ _MATCHERS: Final = re.compile(r"Host\(([^()]*)\)(?:&&PathPrefix\(`(/[\w./~-]*)`\
 _HOST: Final = re.compile(r"`([\w.-]+)`")
 _ENTRY_POINT: Final = re.compile(r"(?:--|traefik_)entrypoints[._]([\w-]+?)[._](address|http[._]middlewares)=(.*)")
 _PRIVATE_NAME: Final = re.compile(r"intern|priv|local|lan\b|vpn|tail|admin")
+_SECURE_NAME: Final = re.compile(r"(?<!in)secure|https|tls|ssl|443")
 _ANY_HOST: Final = "*"
 
 
@@ -77,7 +78,7 @@ def suggest(specs: Sequence[ServiceSpec], default_ports: Mapping[str, str]) -> d
     ]
     obstacles = {router.route.host: router.translation.obstacle for router in routers if router.translation.obstacle}
     chosen: dict[str, _Router] = {}
-    # Several routers may share an address, such as one for HTTP that only redirects, and one for HTTPS with a password.
+    # Several routers may share an address, such as one for HTTP without middlewares, and one for HTTPS with a password.
     for router in sorted((router for router in routers if router.target), key=_strictness):
         chosen[router.route.address] = router
     suggestions = {name: Suggestion(notes=list(_differences(own))) for name, own in labels.items()}
@@ -89,6 +90,8 @@ def suggest(specs: Sequence[ServiceSpec], default_ports: Mapping[str, str]) -> d
             options = format_options(replace(router.route, **router.translation.fields))
             found.routes.append(",".join((f"{router.route.address}:{router.target}", *options)))
             found.notes += router.translation.notes
+            if router.translation.restrictions and (path := router.route.path) != "/":
+                found.notes.append(f"the route restricts {path} and {path}/*, but not a path such as {path}.php")
         found.notes = list(dict.fromkeys(found.notes))
     return suggestions
 
@@ -124,15 +127,17 @@ def _routers(
     for match in filter(None, map(_RULE_LABEL.fullmatch, labels)):
         prefix = match[0].removesuffix("rule")
         settings = {key.removeprefix(prefix): value for key, value in labels.items() if key.startswith(prefix)}
-        own = split_list(settings.get("entrypoints", "").lower())
+        own = [name.lower() for name in listed(settings, "entrypoints")]
         inherited = (entry_points.get(name, {}).get("middlewares", "") for name in own or entry_points)
-        names = split_list(",".join((*inherited, settings.get("middlewares", ""))))
+        names = [*split_list(",".join(inherited)), *listed(settings, "middlewares")]
         backend, rule = settings.get("service", "").lower(), "".join(settings["rule"].replace('"', "`").split())
         obstacle = _router_obstacle(settings, {name: entry_points.get(name, {}).get("address", "") for name in own})
+        is_plain = len(own) == 1 and not _SECURE_NAME.search(own[0]) and not any(key[:3] == "tls" for key in settings)
         routes = [] if backend.endswith("@internal") else _routes(rule)  # `@internal` is Traefik's dashboard or API
         for route in routes:
             translation = Translation(obstacle=obstacle) if obstacle else middlewares.translate(route, names, defined)
-            yield _Router(service, route, targets.get(backend.partition("@")[0], default_target), translation)
+            if not (is_plain and translation.redirects_to_https):  # such a router passes no request on
+                yield _Router(service, route, targets.get(backend.partition("@")[0], default_target), translation)
         if not routes and backend != "api@internal":
             translation = middlewares.translate(RouteSpec("", 0), names, defined)
             is_denied = backend == "noop@internal" and not names

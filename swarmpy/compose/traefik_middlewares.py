@@ -24,7 +24,7 @@ Option = tuple[str, str]
 """The name and the value of an option, as in a route's short syntax."""
 
 _RESTRICTING: Final = ("allow", "basic-auth", "forward-auth")
-_LABEL: Final = re.compile(r"traefik\.http\.middlewares\.([^.]+)\.([^.]+)\.?(.*)")
+_LABEL: Final = re.compile(r"traefik\.http\.middlewares\.([^.]+)\.([^.]+)(?:\.(.*))?", re.DOTALL)
 _LABEL_PROVIDERS: Final = ("", "docker", "swarm")
 _HARMLESS: Final = frozenset(
     {"buffering", "circuitbreaker", "compress", "contenttype", "errors", "grpcweb", "headers", "inflightreq"}
@@ -61,6 +61,7 @@ class Translation:
     options: dict[str, list[str]] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     obstacle: str = ""
+    redirects_to_https: bool = False
 
     @property
     def restrictions(self) -> int:
@@ -78,7 +79,7 @@ def definitions(labels: Iterable[Mapping[str, str]]) -> dict[str, dict[str, dict
     found: dict[str, dict[str, dict[str, str]]] = {}
     for key, value in (label for own in labels for label in own.items()):
         if match := _LABEL.fullmatch(key):
-            found.setdefault(match[1], {}).setdefault(match[2], {})[match[3]] = value
+            found.setdefault(match[1], {}).setdefault(match[2], {})[match[3] or ""] = value
     return found
 
 
@@ -94,8 +95,9 @@ def translate(route: RouteSpec, names: Iterable[str], defined: Definitions) -> T
         if provider not in _LABEL_PROVIDERS or name not in defined:
             return Translation(obstacle=f"its middleware {reference} is defined elsewhere, and may restrict access")
         for kind, settings in defined[name].items():
+            result.redirects_to_https |= kind == "redirectscheme"
             if kind == "chain":
-                pending += (other for other in split_list(settings.get("middlewares", "")) if other not in pending)
+                pending += (other for other in listed(settings, "middlewares") if other not in pending)
                 continue
             try:
                 _add(result, route, _OPTIONS.get(kind, _no_equivalent)(route, settings, name, result.notes))
@@ -130,13 +132,13 @@ def _no_equivalent(route: RouteSpec, settings: Settings, name: str, notes: list[
     raise invalid("has no equivalent")
 
 
-def _listed(settings: Settings, key: str) -> list[str]:
+def listed(settings: Settings, key: str) -> list[str]:
     """Return the items of a setting, which may be written as `key=a,b` or as `key[0]=a`."""
     return [item for own, text in settings.items() if own.partition("[")[0] == key for item in split_list(text)]
 
 
 def _allow(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    if not (networks := _listed(settings, "sourcerange")):
+    if not (networks := listed(settings, "sourcerange")):
         raise invalid("lists no networks")
     if any(key.startswith("ipstrategy") for key in settings):
         notes.append("behind another proxy, trust it with `swarmpy swarm update --route-trusted-proxy`")
@@ -148,6 +150,8 @@ def _allow(route: RouteSpec, settings: Settings, name: str, notes: list[str]) ->
 
 
 def _basic_auth(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
+    if header := settings.get("headerfield"):
+        raise invalid(f"names the user in the header {header}, which a client could forge through a route")
     notes.append(f"add the secret {name}, with a line from `htpasswd -nB USER` for each user")
     yield "basic-auth", name
     if settings.get("removeheader", "").lower() == "true":
@@ -161,7 +165,7 @@ def _forward_auth(route: RouteSpec, settings: Settings, name: str, notes: list[s
     if "authresponseheadersregex" in settings:
         raise invalid("selects its identity headers by a pattern, whereas a route needs their names")
     yield "forward-auth", f"{match[1]}:{match[2] or 80}{match[3] or ''}"
-    yield from (("auth-header", header) for header in _listed(settings, "authresponseheaders"))
+    yield from (("auth-header", header) for header in listed(settings, "authresponseheaders"))
 
 
 def _rate_limit(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
@@ -180,7 +184,7 @@ def _rate_limit(route: RouteSpec, settings: Settings, name: str, notes: list[str
 
 
 def _strip_prefix(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    if route.path not in (prefix.removesuffix("/") for prefix in _listed(settings, "prefixes")):
+    if route.path not in (prefix.removesuffix("/") for prefix in listed(settings, "prefixes")):
         raise invalid("strips another path than the route's")
     yield "strip-prefix", "true"
 
@@ -211,17 +215,21 @@ def _headers(route: RouteSpec, settings: Settings, name: str, notes: list[str]) 
 
 def _redirect(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
     """Yield the redirects that a pattern makes for the route, which are found by applying it to sample URLs."""
+    import re2  # Traefik's syntax, in linear time
+
+    options = re2.Options()
+    options.log_errors = False
     pattern, origin = settings.get("regex", ""), f"https://{route.host}"
     replacement = re.sub(r"\$\{?(\w+)\}?", r"\\g<\1>", settings.get("replacement", ""))
 
     def target(path: str) -> str:
         try:
-            url, count = re.subn(pattern, replacement, origin + path)
-        except (re.error, IndexError) as error:
-            raise invalid(f"has a pattern that cannot be read: {error}") from None
+            url, count = re2.subn(pattern, replacement, origin + path, options=options)
+        except (re2.error, IndexError, ValueError):
+            raise invalid("has a pattern or a replacement that cannot be read") from None
         if not count or url == origin + path:
             return ""
-        return url.removeprefix(origin) if url.startswith(f"{origin}/") else url
+        return str(url.removeprefix(origin) if url.startswith(f"{origin}/") else url)
 
     group = _ALTERNATIVES.search(plain := pattern.replace("\\", ""))
     variants = [plain.replace(group[0], word) for word in group[1].split("|")] if group else [plain]

@@ -90,6 +90,8 @@ def test_a_middleware_becomes_options_that_a_stack_file_accepts(settings, option
         ["headers.customRequestHeaders.Host=b.test"],
         ["stripprefix.prefixes=/other"],
         ["redirectregex.regex=(", "redirectregex.replacement=/"],
+        ["redirectregex.regex=(.*)", "redirectregex.replacement=/$2"],
+        ["redirectregex.regex=(.*)", "redirectregex.replacement=/$name"],
         ["ratelimit.average=many"],
     ],
 )
@@ -103,6 +105,17 @@ def test_a_chain_may_use_middlewares_of_other_services_and_itself():
     labels = "routers.web.rule=Host(`a.test`) && PathPrefix(`/api`)", "middlewares.strip.stripprefix.prefixes=/api/"
     found = suggested(*labels, "routers.web.middlewares=all", proxy=chain)
     assert found.routes == ["a.test/api:80,strip-prefix,allow=::1/128"]
+    assert found.notes == ["the route restricts /api and /api/*, but not a path such as /api.php"]
+
+
+@pytest.mark.parametrize(
+    ("condition", "routes"),
+    [("", ["a.test:80"]), ("&& ClientIP(`10.0.0.0/8`)", []), ("&& PathPrefix(`/hook`)", ["a.test/hook:80"])],
+)
+def test_a_router_that_only_redirects_to_https_opens_nothing(condition, routes):
+    plain = "routers.http.rule=Host(`a.test`)", "routers.http.entrypoints=web", "routers.http.middlewares=m"
+    secure = f"{ROUTER} {condition}", "routers.web.entrypoints=websecure", "routers.web.middlewares=m"
+    assert suggested(*plain, *secure, "middlewares.m.redirectscheme.scheme=https").routes == routes
 
 
 @pytest.mark.parametrize("order", [1, -1])
@@ -121,6 +134,8 @@ PASSWORD = "routers.admin.middlewares=m", "middlewares.m.basicauth.users=a:b"
     [
         ADMIN,
         (ADMIN[0], "routers.admin.middlewares=m@file", "middlewares.m.compress=true"),
+        (ADMIN[0], "routers.admin.middlewares[0]=m@file"),
+        (*ADMIN, "middlewares.m.basicauth.users=a:b", "middlewares.m.basicauth.headerField=X-WebAuth-User"),
         (*ADMIN, "middlewares.m.digestauth.users=a:b:c"),
         (*ADMIN, "middlewares.m.plugin.crowdsec.enabled=true"),
         (*ADMIN, "middlewares.m.replacepath.path=/404"),
