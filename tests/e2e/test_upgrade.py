@@ -246,8 +246,8 @@ async def test_haproxy_is_kept_until_the_upgrade_is_finalized_and_then_hands_ove
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("version", ["0.6.0"])
-async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path) -> None:
+@pytest.mark.parametrize(("version", "buffer_bytes"), [("0.4.0", 73728), ("0.6.0", 32768)])
+async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path, buffer_bytes: int) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         node = cluster.manager
         http, https, proxy_http, proxy_https = (free_port() for _ in range(4))
@@ -273,7 +273,7 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path) -> None:
         assert await until(problems, what="the node has the setting") == ["none"]
         assert "haproxy-proxy-protocol" in node.pids()
         config = (node.state_dir / "run" / haproxy.CONFIG).read_text()
-        assert "tune.bufsize 73728" in config, "an upgraded swarm keeps its large headers"
+        assert f"tune.bufsize {buffer_bytes}" in config, "an upgraded swarm keeps its limit on headers"
 
 
 async def old_cli(node: Node, *args: str, check: bool = True) -> Output:

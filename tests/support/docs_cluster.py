@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from scripts.cluster import ROOT, STOP_TASKS, Cluster, Namespaces, Node
+from scripts.cluster.polling import until
 from scripts.cluster.sandbox import NO_DOCKER_HUB
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.daemon.node_file import NAME
@@ -137,6 +138,11 @@ class DocsCluster(Cluster):
             if not container.service_id:
                 await client.containers.remove(container.id, force=True, volumes=True)
         await tasks_gone(client, services)
+
+        async def has_no_containers() -> bool:  # the node removes a task's container after the task is gone
+            return not await client.containers.list(every=True)
+
+        await until(has_no_containers, what="the containers are removed")
         for network in await client.networks.list():
             if network.spec.name not in ("bridge", "host", "none"):
                 await client.networks.remove(network.id)
