@@ -43,6 +43,7 @@ nav:
           - reference/outages.md
           - reference/upgrading.md
           - reference/backups.md
+          - reference/restores.md
           - reference/recovery.md
           - reference/provider-snapshots.md
           - reference/moving.md

@@ -153,14 +153,7 @@ class TaskRuntime:
         self._files = TaskSecretAndConfigFiles(payloads, manager_fetcher(self.connection), self.facts)
         self._task_host = TaskHostConnection(self._connect_task_host, clock, rng)
         self.containers: ContainerSubsystem | None = None
-        self.ports = PortPool(
-            node_env.data_addr,
-            clock=clock,
-            rng=rng,
-            ephemeral=parse_ephemeral_range(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text()),
-            published_on=next((a for a in self._published_on if ":" not in a), ""),
-            public_address=node_env.public_addr,
-        )
+        self.ports = self._make_port_pool()
         records = ContainerRecordStore(node_env.state_dir / "worker" / "containers")
         self.runner = self._make_runner(self._make_executors(), records)
         self.logs.is_confined = self.runner.is_confined
@@ -326,6 +319,16 @@ class TaskRuntime:
             yield
         finally:
             self._name_server = None
+
+    def _make_port_pool(self) -> PortPool:
+        return PortPool(
+            self._node_env.data_addr,
+            clock=self._clock,
+            rng=self._rng,
+            ephemeral=parse_ephemeral_range(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text()),
+            published_on=next((a for a in self._published_on if ":" not in a), ""),
+            public_address=self._node_env.public_addr,
+        )
 
     def _make_runner(self, executors: Mapping[Runtime, Executor], records: ContainerRecordStore) -> TaskRunner:
         return TaskRunner(

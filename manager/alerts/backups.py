@@ -89,7 +89,7 @@ def _narrowing_issues(view: StoreView) -> Iterator[ClusterIssue]:
         if status.guard is None or not (narrowings := status.guard.narrowings):
             continue
         service = next(iter(view.find(SERVICES, "name", status.service)), None)
-        accept = Remedy(("backup", "accept", status.volume), "accept the change", gives_up_data=True)
+        accept = remedies.accept_narrowing(status.volume)
         yield ClusterIssue(
             key=issue_key(Condition.BACKUP_NARROWED, status.id),
             severity=Severity.WARNING.value,
@@ -176,8 +176,7 @@ def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ..
 
 
 def _for_divergence(status: BackupStatus) -> IssueAdvice:
-    which = (status.volume,) if status.volume else ("--state", "--target", status.target)
-    accept = Remedy(("backup", "accept", *which), "choose this swarm's backups", gives_up_data=True)
+    accept = remedies.choose_own_history(status)
     cause = f"a copy of this swarm, such as a cloned server, also makes backups in {status.target}"
     fix = f"shut down the copy, and have an admin run {accept.quoted} in the real swarm"
     return IssueAdvice(cause, f"{fix}; until then, no backup expires, and a restore needs --backup", (accept,))

@@ -34,6 +34,8 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.DATA_MISSING: 0.0,
     Condition.DATA_SPLIT: 0.0,
     Condition.DATA_HALF_INITIALIZED: 0.0,
+    Condition.FAILOVER_LOST: 0.0,
+    Condition.FILES_DIFFER: 0.0,
     Condition.UNSAVED_FILES: 0.0,
     Condition.RULES_CHANGED: 60.0,  # nodes first report their images' volumes, which add services to the list
     Condition.JOB_FAILED: 0.0,

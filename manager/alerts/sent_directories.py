@@ -6,10 +6,11 @@ import posixpath
 from typing import NamedTuple
 
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model.alerts.issues import Condition, Remedy
+from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.storage.image_volumes import is_sent_volume
@@ -48,7 +49,7 @@ def _differing(view: StoreView, service: Service, directory: SentDirectory) -> S
             f"a task has written {path} in {directory.path} on node {node.name}, but each node has its own copy "
             f"of that directory, and the service also runs on {other.name}; nothing is deleted"
         )
-        acknowledge = _acknowledge(service)
+        acknowledge = remedies.acknowledge_written_files(service.name)
         fix = (
             f"add `node.hostname=={node.description.hostname}` to deploy.placement.constraints of the services that "
             f"mount {directory.root}, or mount a volume on a file server at {posixpath.dirname(path)}; `swarmpy volume "
@@ -69,7 +70,7 @@ def _lost_failover(view: StoreView, service: Service, directory: SentDirectory) 
     if not is_cause or len(eligible) < 2 or task.placement.volume_affinity or service.spec.backup is not None:
         return None
     node_id, path = min(directory.written.items())
-    node, acknowledge = view.get(NODES, node_id) or Node(id=node_id), _acknowledge(service)
+    node, acknowledge = view.get(NODES, node_id) or Node(id=node_id), remedies.acknowledge_written_files(service.name)
     cause = f"a task has written {path} in {directory.path}, so the service waits for node {node.name} if that fails"
     fix = (
         "if it may start elsewhere without what it has written, set `x-swarmpy: {volume_affinity: none}`; otherwise "
@@ -77,7 +78,3 @@ def _lost_failover(view: StoreView, service: Service, directory: SentDirectory) 
     )
     summary = "is now held to its node by a file that it wrote"
     return SentDirectoryIssue(directory, Condition.FAILOVER_LOST, summary, IssueAdvice(cause, fix, (acknowledge,)))
-
-
-def _acknowledge(service: Service) -> Remedy:
-    return Remedy(("service", "acknowledge", service.name), "accept where its written files are")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from swarmpy.errors import invalid, not_found
 from swarmpy.manager.access.visibility import visible
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.storage.backup import BackupStatus
 from swarmpy.model.storage.backup_scope import copy_backup_name
 from swarmpy.model.storage.mounts import normalize_source
 
@@ -25,6 +28,8 @@ def resolve(view: StoreView, ref: str) -> str:
     found = [status for status in statuses if ref in (status.volume, status.name, status.source)]
     if not found:
         found = [status for status in statuses if ref == f"{status.source or status.volume}@{status.node}"]
+    if (earlier := _from_before_copies(found)) is not None:
+        return earlier.volume
     # The backups from before a volume was spread over several nodes must not hide the newer ones of its copies.
     found = [status for status in found if status.schedule] or [s for s in found if s.name == ref] or found
     if len(found) > 1:
@@ -37,3 +42,13 @@ def resolve(view: StoreView, ref: str) -> str:
         raise not_found(f"there is no backup of directory {ref}: see `swarmpy backup ls`")
     volume, _, node = ref.partition("@")
     return copy_backup_name(volume, node) if node else ref
+
+
+def _from_before_copies(found: Sequence[BackupStatus]) -> BackupStatus | None:
+    """Return the status from before there were copies, if it still has the only backups of its node's data.
+
+    That is so if the node was lost, and a service that shared the volume has started elsewhere without the data.
+    """
+    unsaved = {status.node for status in found if status.is_copy and status.schedule and status.latest is None}
+    earlier = [status for status in found if not status.is_copy]
+    return earlier[0] if len(earlier) == 1 and earlier[0].latest is not None and earlier[0].node in unsaved else None

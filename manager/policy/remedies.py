@@ -90,6 +90,10 @@ def acknowledge_files(service: str) -> Remedy:
     return Remedy(("service", "acknowledge", service), description, gives_up_data=True)
 
 
+def acknowledge_written_files(service: str) -> Remedy:
+    return Remedy(("service", "acknowledge", service), "accept where its written files are")
+
+
 def accept_half_initialized(service: str) -> Remedy:
     return Remedy(("service", "acknowledge", service), "accept the data as it is")
 
@@ -131,6 +135,15 @@ def cancel_backup(status: BackupStatus, work: BackupWork) -> Remedy:
 
 def accept_backups(volume: str) -> Remedy:
     return Remedy(("backup", "accept", volume), "accept its data", gives_up_data=True)
+
+
+def accept_narrowing(volume: str) -> Remedy:
+    return Remedy(("backup", "accept", volume), "accept the change", gives_up_data=True)
+
+
+def choose_own_history(status: BackupStatus) -> Remedy:
+    which = (status.volume,) if status.volume else ("--state", "--target", status.target)
+    return Remedy(("backup", "accept", *which), "choose this swarm's backups", gives_up_data=True)
 
 
 def resume_backups(target: BackupTarget) -> Remedy:

@@ -105,6 +105,7 @@ if TYPE_CHECKING:
     from swarmpy.model.deploys.history import HistoryEntry as HistoryEntry
     from swarmpy.model.deploys.history import StackRollbackStep as StackRollbackStep
     from swarmpy.model.deploys.stack_deploy import StackDeploy as StackDeploy
+    from swarmpy.model.logs.requests import RequestFilter as RequestFilter
     from swarmpy.model.networking.endpoints import AppProtocol as AppProtocol
     from swarmpy.model.networking.endpoints import PublishMode as PublishMode
     from swarmpy.model.networking.endpoints import Transport as Transport
@@ -119,6 +120,9 @@ if TYPE_CHECKING:
     from swarmpy.model.networking.route import ProxyProtocolSpec as ProxyProtocolSpec
     from swarmpy.model.networking.route import RouteSpec as RouteSpec
     from swarmpy.model.networking.route import TlsMode as TlsMode
+    from swarmpy.model.networking.route_options import ForwardAuthSpec as ForwardAuthSpec
+    from swarmpy.model.networking.route_options import RateLimitSpec as RateLimitSpec
+    from swarmpy.model.networking.route_options import RedirectSpec as RedirectSpec
     from swarmpy.model.networking.route_status import CertificateStatus as CertificateStatus
     from swarmpy.model.networking.route_status import EdgeNodeStatus as EdgeNodeStatus
     from swarmpy.model.networking.route_status import RouteListing as RouteListing
@@ -190,12 +194,14 @@ if TYPE_CHECKING:
     from swarmpy.model.states import UpdateOrder as UpdateOrder
     from swarmpy.model.states import VolumeAffinity as VolumeAffinity
     from swarmpy.model.storage.backup import BackupPoint as BackupPoint
+    from swarmpy.model.storage.backup import BackupSource as BackupSource
     from swarmpy.model.storage.backup import BackupStatus as BackupStatus
     from swarmpy.model.storage.backup import BackupWork as BackupWork
     from swarmpy.model.storage.backup import LostData as LostData
     from swarmpy.model.storage.backup import SavedBackup as SavedBackup
     from swarmpy.model.storage.backup_files import BackupFile as BackupFile
     from swarmpy.model.storage.backup_files import BackupPiece as BackupPiece
+    from swarmpy.model.storage.backup_files import PathRestore as PathRestore
     from swarmpy.model.storage.backup_files import RestoredFiles as RestoredFiles
     from swarmpy.model.storage.backup_guard import BackupGuard as BackupGuard
     from swarmpy.model.storage.backup_guard import BackupHold as BackupHold
@@ -253,8 +259,8 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.workload.attachment": "ContainerAttachment",
     "swarmpy.model.access.audit": "AuditPage",
     "swarmpy.model.spec.autoscaling": "AutoscalingPolicy",
-    "swarmpy.model.storage.backup_files": "BackupFile BackupPiece RestoredFiles",
-    "swarmpy.model.storage.backup": "BackupPoint BackupStatus BackupWork LostData SavedBackup",
+    "swarmpy.model.storage.backup_files": "BackupFile BackupPiece PathRestore RestoredFiles",
+    "swarmpy.model.storage.backup": "BackupPoint BackupSource BackupStatus BackupWork LostData SavedBackup",
     "swarmpy.model.spec.backup_policy": "BackupMode BackupPolicy",
     "swarmpy.model.storage.backup_guard": "BackupGuard BackupHold",
     "swarmpy.model.storage.backup_target": "BackupTarget RepositoryAccess TargetAccess TargetCredentials",
@@ -280,6 +286,8 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.spec.rollout": "RolloutPolicy UpdateHook",
     "swarmpy.model.workload.rollout_status": "RolloutAction",
     "swarmpy.model.networking.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
+    "swarmpy.model.logs.requests": "RequestFilter",
+    "swarmpy.model.networking.route_options": "ForwardAuthSpec RateLimitSpec RedirectSpec",
     "swarmpy.model.networking.route_status": "CertificateStatus EdgeNodeStatus RouteListing RouteStatus",
     "swarmpy.model.spec.secret": "Secret SecretSpec",
     "swarmpy.model.workload.service": "RegistryAuth Service ServiceVersion SourceRevision",

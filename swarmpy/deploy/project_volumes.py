@@ -78,8 +78,8 @@ def _new_volumes_note(names: Mapping[str, str]) -> str:
     """Return the note on the paths that become volumes. `names` has each path's volume."""
     becomes = "becomes an empty volume" if len(names) == 1 else "become empty volumes"
     return (
-        f"{join_words(list(names))} {becomes} ({', '.join(names.values())}); files that you put there on this machine "
-        "are not sent: add or edit files with `swarmpy service cp`, or mount a node's directory by its absolute path"
+        f"{join_words(list(names))} {becomes} ({', '.join(names.values())}); files you put there are not sent: "
+        "use `swarmpy service cp`, or mount a node's absolute path"
     )
 
 

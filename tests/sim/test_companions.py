@@ -320,6 +320,19 @@ async def test_a_restore_goes_to_a_sharer_that_has_started_empty_and_keeps_its_w
     assert world.disks.contents[world.other, *world.transfer.kept][: len(written)] == written
 
 
+@scenario
+async def test_a_restore_takes_the_lost_data_although_a_sharer_has_saved_what_it_wrote_since(world):
+    await world.use(Defaults.DOCKER)
+    await world.back_up()
+    await world.add(WORKER, WRITES, backup=BY_HAND)
+    await world.let_worker_stray()
+    await world.run(WORKER)
+    assert world.target.points[f"{DATA}.at-{world.other}"]
+    await world.restore()
+    await world.assert_ends_on(world.other, WORKER)
+    assert world.disks.contents[world.other, DATA][: len(world.saved())] == world.saved()
+
+
 @both_defaults
 @pytest.mark.parametrize("host_returns", [False, True])
 @scenario

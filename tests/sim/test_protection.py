@@ -77,13 +77,14 @@ async def test_a_rollback_that_drops_require_says_so(world):
 @scenario
 async def test_an_update_that_weakens_backups_says_so_once(world):
     await world.back_up(DAILY)
-    bind = Mount(type=MountType.BIND, source="/srv/uploads", target="/uploads")
+    options = {"type": "ext4", "device": "/dev/sdb"}
+    disk = Mount(type=MountType.VOLUME, source="uploads", target="/uploads", driver_options=options)
     for fields, text in (
         ({"backup": replace(DAILY, keep_s=360.0)}, "kept for 6m0s, which is less than the time between two"),
         ({"update": replace(spec_of(world).update, order=UpdateOrder.START_FIRST)}, "two tasks write to volume"),
         (
-            {"task": task_with(world, mounts=(*spec_of(world).task.container.mounts, bind))},
-            "/srv/uploads is not backed",
+            {"task": task_with(world, mounts=(*spec_of(world).task.container.mounts, disk))},
+            "uploads is not backed up, because it mounts a device",
         ),
         ({"backup": None}, "backups are turned off"),
     ):

@@ -27,7 +27,7 @@ from swarmpy.worker.edge.option_rules import OWN_RESPONSE_HEADERS, encode
 from swarmpy.worker.edge.state import Route
 
 _CONTROL_CHARACTERS: Final = re.compile(rb"\r\n|[\x00-\x08\x0a-\x1f\x7f]")
-_ELEMENT_WITH_LINES: Final = re.compile(rb"<(script|pre|textarea)\b[^<>]*>[\s\S]*?(?:</\1|$)", re.IGNORECASE)
+_ELEMENT_WITH_LINES: Final = re.compile(rb"<(script|pre|textarea)\b[^<>]*>(?:[^<]|<(?!/\1))*+", re.IGNORECASE)
 _MAX_VALUE_BYTES: Final = 11_000  # in base64, this fits into a command
 
 

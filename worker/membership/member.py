@@ -114,16 +114,7 @@ class ClusterComponents:
         self.endpoints = EndpointUpdateForwarder(
             self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
         )
-        self.edge = RouteUpdateForwarder(
-            node_env,
-            self.endpoints,
-            self._report_edge,
-            clock,
-            runtime.programs,
-            runtime.mesh,
-            identity.node_id,
-            runtime.logs.requests,
-        )
+        self.edge = self._make_edge(runtime, identity.node_id)
         if runtime.networks is not None:
             runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
         dial = partial(self.credentials.dial, ping_s=PING_S)
@@ -150,6 +141,18 @@ class ClusterComponents:
         rules = NodeUfwRules.of_node(self._node_env, node_key(self._node_env.state_dir))
         unsupported = ufw_unsupported_reason(self._node_env)
         return FirewallController(node_id, rules, unsupported, control_port, route_rules, self._clock)
+
+    def _make_edge(self, runtime: TaskRuntime, node_id: str) -> RouteUpdateForwarder:
+        return RouteUpdateForwarder(
+            self._node_env,
+            self.endpoints,
+            self._report_edge,
+            self._clock,
+            runtime.programs,
+            runtime.mesh,
+            node_id,
+            runtime.logs.requests,
+        )
 
     def _make_peer_monitor(self) -> PeerMonitor:
         node_id, source = self.credentials.identity.node_id, self._node_env.data_addr

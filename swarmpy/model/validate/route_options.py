@@ -37,7 +37,7 @@ _FORWARDED_HEADERS: Final = frozenset(
 )
 _SOURCE: Final = re.compile(r"(?=/)(?:/(?:[\w.~!$&'()+,;=:@-]|%[0-9A-Fa-f]{2})+)*(?:/\*?)?", re.ASCII)
 _URL_TEXT: Final = r"[\w.~!$&'()+,;=:@%/?#\[\]-]*"
-_ORIGIN: Final = r"https?://[A-Za-z0-9.-]+(?::[0-9]{1,5})?"
+_ORIGIN: Final = r"https?://[A-Za-z0-9.-]++(?::[0-9]{1,5})?"
 _TARGET: Final = re.compile(rf"(?:{_ORIGIN}(?=[/?#]|$)|(?=/)(?!//)){_URL_TEXT}(?:(?<=/)\*)?", re.ASCII)
 _AUTH_PATH: Final = re.compile(rf"/{_URL_TEXT}", re.ASCII)
 _SERVICE: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,254}")

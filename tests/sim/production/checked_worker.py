@@ -129,6 +129,9 @@ class CheckedWorker(Worker):
     async def find_restart_obstacle(self, tracked: TrackedTask) -> str:
         return ""
 
+    async def report_kept_files(self, tracked: TrackedTask) -> None:
+        """Report nothing, since these programs write no files in their containers."""
+
     def required_executor(self, tracked: TrackedTask) -> CheckedWorker:
         return self
 

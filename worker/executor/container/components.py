@@ -229,10 +229,7 @@ class ContainerSubsystem:
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
         self.file_keeper = ContainerFileKeeper(self.volumes, self.images, directories, clock)
         self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.file_keeper, directories, clock)
-        subpaths, running = self.volume_mounts.subpaths, self.client.tasks.list
-        self.sent_files = SentFiles(
-            self.volume_catalog, subpaths, files, self.unsaved_files, directories, tasks, running, clock
-        )
+        self.sent_files = self._make_sent_files(files, directories, tasks, clock)
         self.executor = ContainerExecutor(
             client=self.client,
             images=self.images,
@@ -262,6 +259,16 @@ class ContainerSubsystem:
 
     def _make_volume_mounts(self, store: VolumeStore) -> VolumeMounts:
         return VolumeMounts(store, plugin_mounts=PluginMounts(store.state_dir / "run" / "volumes", self.volume_drivers))
+
+    def _make_sent_files(
+        self,
+        files: TaskSecretAndConfigFiles,
+        directories: TaskDirectories,
+        tasks: Callable[[], Iterable[Assignment]],
+        clock: Clock,
+    ) -> SentFiles:
+        subpaths, running = self.volume_mounts.subpaths, self.client.tasks.list
+        return SentFiles(self.volume_catalog, subpaths, files, self.unsaved_files, directories, tasks, running, clock)
 
     def _make_teardown(
         self,

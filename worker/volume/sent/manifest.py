@@ -101,7 +101,9 @@ class Manifest(msgspec.Struct, frozen=True):
             files[path] = ProjectFile(entry.mode, digest, modified_at)
         _complete(files, archive.location, (path for layer in layers.values() for path in layer.paths))
         changed = changed_paths(self.files, files)
-        layers = {key: old if changed.isdisjoint(old.paths) else replace(old, version="") for key, old in layers.items()}
+        layers = {
+            key: old if changed.isdisjoint(old.paths) else replace(old, version="") for key, old in layers.items()
+        }
         layers[archive.name] = Layer(
             archive.version,
             archive.location,

@@ -79,6 +79,15 @@ async def test_the_highest_role_on_each_stack_applies(api):
         assert (await expect_error(client.services.create(image_spec(stack)))).code is Code.PERMISSION_DENIED
 
 
+@pytest.mark.parametrize("role", ["viewer", "operator", "deployer"])
+@pytest.mark.parametrize("download", [False, True])
+async def test_only_admins_read_the_files_in_a_backup(api, role, download):
+    client = await api.user(grant(role, "*"))
+    async with aclosing(client.backups.read("shop_data", download=download)) as pieces:
+        error = await expect_error(anext(pieces))
+    assert error.code is Code.PERMISSION_DENIED and "may not read the files in backups" in error.message
+
+
 async def test_an_operator_may_scale_restart_and_roll_back(api):
     await api.admin.networks.create(NetworkSpec(name="admins-only"))
     spec = image_spec("shop")

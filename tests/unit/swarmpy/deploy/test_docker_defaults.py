@@ -77,7 +77,7 @@ async def test_the_rules_begin_at_finalization(shop, is_finalized):
     assert ("can run on different nodes" in out) != is_finalized
     shop.write(others="  new: {image: new, volumes: ['./data:/d']}")
     if is_finalized:
-        assert "./data becomes a volume" in await shop.run()
+        assert "./data becomes an empty volume" in await shop.run()
     else:
         assert "./data is on no node" in await shop.run(status=1)
         assert "swarmpy swarm upgrade --finalize" in await shop.run(f"{DEPLOY.replace(' -d', '')} --adopt", status=1)

@@ -26,7 +26,7 @@ class RootfsWithoutCopy(FakeRootfs):
 
 
 async def test_image_without_a_copied_directory_is_searched_once(tmp_path):
-    node, rootfs, name = VolumeNode(tmp_path), RootfsWithoutCopy(tmp_path), volume_name("", "web", "/data")
+    node, rootfs, name = VolumeNode(tmp_path), RootfsWithoutCopy(tmp_path), volume_name("s1", "web", "/data")
     (node.volumes.host_path(node.volumes.ensure(name)) / "rows").write_text("1")
     built = task("one", image=f"{DOMAIN}/app", mounts=(Mount(type=MountType.VOLUME, source=name, target="/data"),))
     refiller, searches = VolumeRefiller(node.catalog, node.containerd, rootfs, None, node_facts), []

@@ -170,6 +170,7 @@ async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, 
     shutil.copytree(source, project.directory, dirs_exist_ok=True)
     project.write(re.sub("x-command: .*", "environment: SITE", (source / "compose.yaml").read_text()))
     project.shell.environ |= {"SITE": "shop.example.com", "PWD": str(project.directory)}
+    project.shell.environ |= {"S3_ENDPOINT": "s3.example.com", "S3_BUCKET": "backups"}
     commit_all(project.directory)
     project.api.node_paths["a"] = {"/srv/db"}
     done = await project.run("stack deploy -d --build --resolve-image never shop")

@@ -66,7 +66,6 @@ def test_switching_the_defaults_changes_no_service(run, cluster):
 @pytest.mark.parametrize(
     ("app", "nginx", "warning"),
     [
-        (ON_N2, ON_N2.replace("n2", "n3"), "no node suits both it and s_app"),
         ("deploy: {replicas: 2, placement: {max_replicas_per_node: 1}}", "", "its limit of 1 per node spreads its 2"),
         ("", "deploy: {replicas: 2}, ports: [{target: 80, published: 80, mode: host}]", "its host-mode port 80"),
         ("deploy: {replicas: 2, resources: {reservations: {memory: 3G}}}", "", "reserve more than any node has"),
@@ -81,6 +80,17 @@ def test_a_group_that_cannot_share_a_node_is_a_warning_before_any_change(run, cl
     assert (done.status, warning in done.err) == (0, True)
     opt_out = "x-swarmpy: {volume_affinity: none}"
     assert run(f"{DEPLOY} --strict", **sharers(f"{opt_out}, {app}", f"{opt_out}, {nginx}")).status == 0
+
+
+def test_constraints_that_split_a_volume_are_refused_unless_the_services_have_it_already(run, cluster):
+    apart = sharers(ON_N2, ON_N2.replace("n2", "n3"))
+    refused = run(**apart)
+    assert (refused.status, cluster.services) == (1, {})
+    assert "their constraints keep them on different nodes" in refused.err
+    assert run(**sharers(ON_N2, ON_N2)).status == 0
+    for command, status in ((f"{DEPLOY} --strict", 1), (DEPLOY, 0)):
+        done = run(command, **apart)
+        assert (done.status, "no node suits both it and s_app" in done.err) == (status, True), done.err
 
 
 def test_an_unfinalized_swarm_with_dockers_defaults_gets_a_warning_and_its_fix(run, cluster):

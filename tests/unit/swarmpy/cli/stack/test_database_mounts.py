@@ -120,10 +120,13 @@ async def test_a_deployed_redis_gets_its_volume_only_when_its_definition_changes
     assert [mount.target for mount in latest.task.container.mounts] == ["/data"] == list(stored(shop).image_volumes)
 
 
-async def test_a_start_first_update_warns_that_it_cannot_carry_the_dump_over(shop):
-    text = "services: {db: {image: 'redis:8', deploy: {update_config: {order: start-first}}}}"
+@pytest.mark.parametrize("is_disposable", [False, True])
+async def test_a_start_first_update_carries_the_dump_over_or_warns_if_it_is_disposable(shop, is_disposable):
+    affinity = "x-swarmpy: {volume_affinity: prefer}, " if is_disposable else ""
+    text = f"services: {{db: {{image: 'redis:8', {affinity}deploy: {{update_config: {{order: start-first}}}}}}}}"
     shop.write(text)
     await deploy_without_engine_volume(shop)
     shop.write(text.replace("deploy:", "environment: [A=1], deploy:"))
     done = await asyncio.to_thread(shop.shell, "swarmpy stack plan --resolve-image never shop")
-    assert "shop_db: its new volume at /data starts empty" in done.err
+    assert ("shop_db: its new volume at /data starts empty" in done.err) == is_disposable
+    assert ("/data is carried over into a new volume" in done.out) != is_disposable
