@@ -106,6 +106,7 @@ if TYPE_CHECKING:
     from swarmpy.model.deploys.history import StackRollbackStep as StackRollbackStep
     from swarmpy.model.deploys.stack_deploy import StackDeploy as StackDeploy
     from swarmpy.model.logs.requests import RequestFilter as RequestFilter
+    from swarmpy.model.logs.requests import RequestKind as RequestKind
     from swarmpy.model.networking.endpoints import AppProtocol as AppProtocol
     from swarmpy.model.networking.endpoints import PublishMode as PublishMode
     from swarmpy.model.networking.endpoints import Transport as Transport
@@ -286,7 +287,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.spec.rollout": "RolloutPolicy UpdateHook",
     "swarmpy.model.workload.rollout_status": "RolloutAction",
     "swarmpy.model.networking.route": "AcmeDnsSpec EdgeSpec ProxyProtocolSpec RouteSpec TlsMode",
-    "swarmpy.model.logs.requests": "RequestFilter",
+    "swarmpy.model.logs.requests": "RequestFilter RequestKind",
     "swarmpy.model.networking.route_options": "ForwardAuthSpec RateLimitSpec RedirectSpec",
     "swarmpy.model.networking.route_status": "CertificateStatus EdgeNodeStatus RouteListing RouteStatus",
     "swarmpy.model.spec.secret": "Secret SecretSpec",

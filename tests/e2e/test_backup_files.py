@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import tarfile
 
 import pytest
@@ -16,6 +17,7 @@ from swarmpy.security.recovery_key import repository_access
 from tests.e2e.test_backups import deploy, run
 from tests.e2e.test_volume_transfers import data_dir
 from tests.support.overlay_swarm import OverlaySwarm
+from tests.support.pages import commands
 
 pytestmark = [pytest.mark.e2e, pytest.mark.slow, pytest.mark.needs("containers", "ip", "nft", "restic")]
 
@@ -78,6 +80,25 @@ async def test_single_files_are_listed_downloaded_and_restored(tmp_path):
         assert (data_dir(node, "staging_a") / ODD).read_text() == f"saved {ODD}"
 
         await check_a_clone_is_noticed(swarm, tmp_path, key)
+
+
+async def test_the_commands_of_the_page_on_restores_succeed(tmp_path):
+    stack = STACK.replace('"a:/a"', '"media:/a"').replace('"db:/d"', '"data:/d"')
+    stack = stack.replace("restore: cat", "restore: tee /d/rows")
+    async with OverlaySwarm(1) as swarm:
+        node, copy = swarm.manager, tmp_path / "logo.png"
+        await deploy(swarm, tmp_path, stack.replace("{{a: {{}}, db: {{}}}}", "{{media: {{}}, data: {{}}}}"), volumes=2)
+        logo = data_dir(node, "shop_media") / "uploads/logo.png"
+        logo.parent.mkdir()
+        logo.write_text("logo")
+        await run(node, "backup", "run", "shop_files", "shop_db")
+        logo.unlink()
+        typed = (command.text for command in commands("docs/reference/restores.md") if not command.not_run)
+        whole, *single = (shlex.split(text.replace("-o logo.png", f"-o {copy}"), comments=True)[1:] for text in typed)
+        assert "completed" in (await run(node, *whole, "--yes")).out  # there is no terminal to ask on
+        for arguments in single:
+            await run(node, *arguments)
+        assert (logo.read_text(), copy.read_text()) == ("logo", "logo")
 
 
 async def check_a_clone_is_noticed(swarm, tmp_path, key: str) -> None:

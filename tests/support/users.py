@@ -16,6 +16,7 @@ from scripts.cluster.credentials import connect_as
 from swarmpy.api.v1 import (
     access_pb2_grpc,
     adoptions_pb2_grpc,
+    backups_pb2_grpc,
     control_pb2_grpc,
     deploys_pb2_grpc,
     events_pb2_grpc,
@@ -32,6 +33,7 @@ from swarmpy.manager.access.interceptor import CallerInterceptor
 from swarmpy.manager.access.quotas import check_quotas
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.api.adoptions import AdoptionsServicer
+from swarmpy.manager.api.backups import BackupsServicer
 from swarmpy.manager.api.deploy_writes import DeployWriter
 from swarmpy.manager.api.deploys import DeploysServicer
 from swarmpy.manager.api.event_history import EventHistory
@@ -128,7 +130,7 @@ async def _no_response(request, timeout_s):
 
 
 @asynccontextmanager
-async def access_api():
+async def access_api(*, with_backups=False):
     root = new_root("c", now_s=1000.0)
     root_ca = RootCA(cert_pem=root.cert_pem.decode(), key_pem=root.key_pem.decode(), digest="0" * 50)
     async with running_store() as store, AsyncExitStack() as stack:
@@ -153,6 +155,8 @@ async def access_api():
         sso_pb2_grpc.add_SsoServicer_to_server(SsoServicer(guarded, random_bytes, logins), server)
         events = EventHistory(store, clock, partial(asyncio.sleep, 0))
         events_pb2_grpc.add_EventHistoryServicer_to_server(events, server)
+        if with_backups:  # it cannot reach any target
+            backups_pb2_grpc.add_BackupsServicer_to_server(BackupsServicer(guarded, clock, random_bytes, None), server)
         server.add_insecure_port(f"unix:{sockets(state_dir).control}")
         await stack.enter_async_context(serving(server, 0))
         stack.callback(asyncio.create_task(events.run()).cancel)

@@ -45,7 +45,7 @@ from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.model.workload.task import Task
 from tests.support.api import expect_error, web_spec
 from tests.support.store import put
-from tests.support.users import grant, in_stack
+from tests.support.users import access_api, grant, in_stack
 
 EXEC = "/swarmpy.api.v1.TaskAccess/Exec"
 
@@ -81,10 +81,11 @@ async def test_the_highest_role_on_each_stack_applies(api):
 
 @pytest.mark.parametrize("role", ["viewer", "operator", "deployer"])
 @pytest.mark.parametrize("download", [False, True])
-async def test_only_admins_read_the_files_in_a_backup(api, role, download):
-    client = await api.user(grant(role, "*"))
-    async with aclosing(client.backups.read("shop_data", download=download)) as pieces:
-        error = await expect_error(anext(pieces))
+async def test_only_admins_read_the_files_in_a_backup(role, download):
+    async with access_api(with_backups=True) as api:
+        client = await api.user(grant(role, "*"))
+        async with aclosing(client.backups.read("shop_data", download=download)) as pieces:
+            error = await expect_error(anext(pieces))
     assert error.code is Code.PERMISSION_DENIED and "may not read the files in backups" in error.message
 
 

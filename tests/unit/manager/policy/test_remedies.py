@@ -27,7 +27,10 @@ SAMPLES = {
     "bool": [False, True],
     "Iterable[str]": [["data"], ["data", "wal"]],
     "RolloutAction": [RolloutAction.PROMOTE, RolloutAction.RESUME, RolloutAction.ABORT],
-    "BackupStatus": [BackupStatus(id="data", volume="data", service="db"), BackupStatus(id="swarm/main")],
+    "BackupStatus": [
+        BackupStatus(id="data", volume="data", service="db"),
+        BackupStatus(id="swarm/main", target="main"),
+    ],
     "BackupWork": list(BackupWork),
     "BackupTarget": [BackupTarget(id="t", name="main", url="/backups")],
     "VolumeTransfer": [VolumeTransfer(volumes=("data",))],

@@ -15,6 +15,7 @@ from swarmpy.deploy.image_resolver import ServiceImageResolver, with_image
 from swarmpy.deploy.images import StackImages
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.cluster.node import VOLUME_DRIVER_PREFIX, Capability, Node, NodeDescription
+from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.states import Defaults, NodeState
 from tests.support.builders import commit_all
 from tests.support.store import put
@@ -171,6 +172,8 @@ async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, 
     project.write(re.sub("x-command: .*", "environment: SITE", (source / "compose.yaml").read_text()))
     project.shell.environ |= {"SITE": "shop.example.com", "PWD": str(project.directory)}
     project.shell.environ |= {"S3_ENDPOINT": "s3.example.com", "S3_BUCKET": "backups"}
+    for name in re.findall(r"(pitr_\w+): \{external: true\}", (source / "compose.yaml").read_text()):
+        await project.api.admin.secrets.create(SecretSpec(name=name, data=b"secret"))
     commit_all(project.directory)
     project.api.node_paths["a"] = {"/srv/db"}
     done = await project.run("stack deploy -d --build --resolve-image never shop")

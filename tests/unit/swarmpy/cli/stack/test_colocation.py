@@ -82,14 +82,17 @@ def test_a_group_that_cannot_share_a_node_is_a_warning_before_any_change(run, cl
     assert run(f"{DEPLOY} --strict", **sharers(f"{opt_out}, {app}", f"{opt_out}, {nginx}")).status == 0
 
 
-def test_constraints_that_split_a_volume_are_refused_unless_the_services_have_it_already(run, cluster):
-    apart = sharers(ON_N2, ON_N2.replace("n2", "n3"))
-    refused = run(**apart)
+def test_two_services_whose_constraints_split_a_new_volume_are_refused(run, cluster):
+    refused = run(**sharers(ON_N2, ON_N2.replace("n2", "n3")))
     assert (refused.status, cluster.services) == (1, {})
     assert "their constraints keep them on different nodes" in refused.err
-    assert run(**sharers(ON_N2, ON_N2)).status == 0
+
+
+def test_a_group_for_which_only_pairs_have_a_common_node_is_a_warning(run, cluster):
+    avoids = [ON_N2.replace("==n2", f"!=n{number}") for number in (1, 2, 3)]
+    services = sharers(*avoids[:2]) | {"worker": f"image: w, volumes: [media:/m], {avoids[2]}"}
     for command, status in ((f"{DEPLOY} --strict", 1), (DEPLOY, 0)):
-        done = run(command, **apart)
+        done = run(command, **services)
         assert (done.status, "no node suits both it and s_app" in done.err) == (status, True), done.err
 
 
