@@ -246,7 +246,7 @@ async def test_haproxy_is_kept_until_the_upgrade_is_finalized_and_then_hands_ove
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize(("version", "buffer_bytes"), [("0.4.0", 73728), ("0.6.0", 32768)])
+@pytest.mark.parametrize(("version", "buffer_bytes"), [("0.4.0", 81920), ("0.6.0", 40960)])
 async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path, buffer_bytes: int) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         node = cluster.manager

@@ -40,6 +40,9 @@ class AuthService:
             for _ in range(2):
                 await response.write(b"no" * (50_000 if reply == "huge" else 1))
             return response
+        if reply == "session":
+            session = [("Set-Cookie", f"s{number}={'x' * 4000}") for number in range(2)]
+            return web.Response(status=202, headers=[("Remote-User", "u" * 7000), *session])
         cookies = [("Set-Cookie", "a=1"), ("Set-Cookie", "b=2")]
         if not (user := request.cookies.get("user")):
             return web.Response(status=302, text="Log in", headers=[("Location", "https://login.test/"), *cookies])
@@ -84,6 +87,18 @@ async def test_a_refusal_goes_to_the_client_with_every_cookie(rig, auth):
     assert (await rig.get(HOST, "/", "Cookie: reply=chunked"))[::2] == (403, b"nono")
     assert (await rig.get(HOST, "/", "Cookie: reply=huge"))[::2] == (403, b"")
     assert (await rig.get(HOST, "/", ANN)).status == 200
+
+
+async def test_a_large_session_and_identity_fit_beside_large_bodies(rig, auth):
+    async def mirror(request):
+        return web.Response(body=await request.read(), headers={"Seen": str(len(request.headers["Remote-User"]))})
+
+    async with serving(mirror) as port, client_of(rig) as client:
+        await rig.set_backends(backend("one", port), backend("auth", auth.port, "login"))
+        for _ in range(10):
+            async with client.post("/", data=b"x" * 500_000, headers={"Cookie": "reply=session"}) as response:
+                assert (response.status, len(await response.read())) == (200, 500_000)
+                assert (response.headers["seen"], len(response.headers.getall("set-cookie"))) == ("7000", 2)
 
 
 async def test_no_client_can_forge_an_identity(rig, auth):
