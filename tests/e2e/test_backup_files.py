@@ -84,7 +84,7 @@ async def test_single_files_are_listed_downloaded_and_restored(tmp_path):
 
 async def test_the_commands_of_the_page_on_restores_succeed(tmp_path):
     stack = STACK.replace('"a:/a"', '"media:/a"').replace('"db:/d"', '"data:/d"')
-    stack = stack.replace("restore: cat", "restore: tee /d/rows")
+    stack = stack.replace("restore: cat", "restore: sh -c 'cat > /d/rows'")
     async with OverlaySwarm(1) as swarm:
         node, copy = swarm.manager, tmp_path / "logo.png"
         await deploy(swarm, tmp_path, stack.replace("{{a: {{}}, db: {{}}}}", "{{media: {{}}, data: {{}}}}"), volumes=2)
