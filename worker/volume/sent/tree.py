@@ -44,6 +44,10 @@ class Tree:
         self._forget()
         os.close(self._root)
 
+    @property
+    def inode(self) -> int:
+        return os.fstat(self._root).st_ino
+
     def subtree(self, path: str) -> Tree:
         parent, name = self._locate(path)
         return Tree(name, parent)

@@ -23,6 +23,7 @@ moves and backups carry it along. Users can replace `_data`, so none of it is tr
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import stat
@@ -83,7 +84,7 @@ class SentVolume:
         self._directory, self._boot_id, self._start_period = directory, boot_id, start_period
         self._manifests: dict[int, Manifest] = {}
         self._users: dict[int, list[User]] = {}
-        self._current = 0
+        self._current = self._data_inode = 0
         self._held_logs: dict[str, BinaryIO] = {}
         self._set_aside_last: set[tuple[str, int, int]] = set()
         self.written = WrittenFiles()
@@ -102,6 +103,7 @@ class SentVolume:
 
     def load(self) -> None:
         """Read the volume's state, and finish what was interrupted. A transfer may have replaced the whole volume."""
+        self._data_inode = 0
         with self._data() as data:
             data.make_directory(_STATE)
             data.remove(_SCRATCH, recursive=True)
@@ -383,7 +385,13 @@ class SentVolume:
         return CURRENT_TREE if number == self._current else f"{_STATE}/{number}/files"
 
     def _data(self) -> Tree:
-        return Tree((self._directory / "_data").resolve())
+        """Open `_data`, unless a transfer has replaced it since `load`: the loaded state is not that copy's."""
+        data = Tree((self._directory / "_data").resolve())
+        self._data_inode = self._data_inode or data.inode
+        if data.inode != self._data_inode:
+            with data:
+                raise OSError(errno.ESTALE, "the volume has been replaced")
+        return data
 
     def _tree(self, number: int) -> Tree:
         with self._data() as data:

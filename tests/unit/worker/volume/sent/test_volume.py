@@ -270,6 +270,21 @@ def test_an_interrupted_merge_does_not_pass_for_a_change(node, monkeypatch):
     assert read_files(node.start("c", V1)) == V1 and node.rescued() == []
 
 
+def test_a_late_flush_does_not_describe_a_restored_copy(node, tmp_path):
+    data, backup = tmp_path / "volume/_data", tmp_path / "backup"
+    node.start("a", V1)
+    node.stop("a")
+    shutil.copytree(data, backup)
+    node.start("b", V2)
+    node.stop("b")
+    data.rename(tmp_path / "replaced")
+    backup.rename(data)
+    with pytest.raises(OSError, match="replaced"):
+        node.volume.mark_flushed(node.volume.unflushed())
+    node.load()
+    assert read_files(node.start("c", V2)) == V2
+
+
 def test_a_link_that_a_task_puts_in_place_of_a_directory_is_not_followed(node, tmp_path):
     (outside := tmp_path / "outside").mkdir()
     site = node.start("a", {"conf/a": "1"})
