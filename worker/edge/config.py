@@ -52,7 +52,7 @@ NEW_RULES_MARKER: Final = "expose-fd listeners"  # COMPAT(0.10.0): the last rele
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _INDEX_KIB: Final = 4  # for HAProxy's index of a message
-_ADDED_HEADERS_KIB: Final = 12  # an auth service may renew a session that fills two cookies
+_ADDED_HEADERS_KIB: Final = 12  # `tune.maxrewrite` in haproxy.cfg
 _TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn "
 
 # Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
@@ -180,7 +180,6 @@ def render_config(
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
     https_port = public_https_port or next((listener.port for listener in listeners if listener.tls), 443)
     header_kib = LARGE_HEADER_LIMIT_KIB if large_headers else HEADER_LIMIT_KIB
-    added_kib = _ADDED_HEADERS_KIB if new_rules else 4  # COMPAT(0.10.0)
     text = (_CONFIG_TEMPLATE if new_rules else _OLD_CONFIG_TEMPLATE).substitute(
         _field_fetches("site", "var(txn.site)", Site._fields, "|")
         | _field_fetches("option", "var(txn.options)", RouteOptions._fields, "|")
@@ -199,8 +198,7 @@ def render_config(
         https_port="" if https_port == 443 else f":{https_port}",
         client_timeout_ms=CLIENT_TIMEOUT_S * 1000,
         grpc_timeout_ms=GRPC_TIMEOUT_S * 1000,
-        buffer_bytes=(header_kib + _INDEX_KIB + added_kib) * 1024,
-        rewrite_bytes=added_kib * 1024,
+        buffer_bytes=(header_kib + _INDEX_KIB + (_ADDED_HEADERS_KIB if new_rules else 4)) * 1024,  # COMPAT(0.10.0)
         placeholder_name=PLACEHOLDER_NAME,
         health_path=HEALTH_PATH,
         cookie=STICKY_COOKIE,
