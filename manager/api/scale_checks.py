@@ -9,9 +9,10 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
 from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.placement.shared_volumes import peak_tasks, separate_data_edit
-from swarmpy.model.spec.service_spec import Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType
-from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.storage.engines import database_mounts, server_engine
+from swarmpy.model.storage.image_volumes import is_image_volume
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_single_replica, local_mounts, normalize_source
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Service
@@ -57,6 +58,7 @@ def _check_scaling(view: StoreView, service: Service, spec: ServiceSpec) -> None
     if not is_rising or placement.max_replicas == 1 or placement.volume_affinity:
         return
     mounts = database_mounts(spec) if is_database(spec) else []
+    mounts = [mount for mount in mounts if not _is_unrequested_cache(spec, mount)]
     claims = [claim for claim in claims_by(view, "service", service.name.casefold()) if claim.has_data]
     was_single = service.spec.mode.replicas == 1 or len({claim.slot for claim in claims}) == 1
     if not was_single or any("{{" in mount.source for mount in mounts):
@@ -70,3 +72,9 @@ def _check_scaling(view: StoreView, service: Service, spec: ServiceSpec) -> None
                 "set `max_replicas_per_node: 1` (--replicas-max-per-node) or `x-swarmpy.volume_affinity: prefer` "
                 "(--volume-affinity)"
             )
+
+
+def _is_unrequested_cache(spec: ServiceSpec, mount: Mount) -> bool:
+    """Return whether a mount is the image volume of a Redis outside a stack, which Docker's tutorials scale."""
+    engine = server_engine(spec)
+    return STACK_LABEL not in spec.labels and is_image_volume(mount) and engine is not None and bool(engine.data_path)

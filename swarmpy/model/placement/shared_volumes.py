@@ -111,11 +111,16 @@ def holds_data(mount: Mount) -> bool:
 
 def common_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
     """Return, by source, the local mounts whose data several replicas write to and expect to see alike."""
+    return {} if not (mounts := _replica_mounts(spec, directories)) or asks_to_spread(spec) else mounts
+
+
+def _replica_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, Mount]:
+    """Return, by source, the local mounts whose data the replicas share if they run on one node."""
     if spec.mode.kind.is_global or is_single_replica(spec):
         return {}
     written = [mount for mount in local_mounts(spec.task) if holds_data(mount)]
     sources = {normalize_source(mount.source): mount for mount in written}
-    shareable = shareable_mounts(spec.task, directories) if sources and not asks_to_spread(spec) else {}
+    shareable = shareable_mounts(spec.task, directories) if sources else {}
     return {source: mount for source, mount in sources.items() if source in shareable}
 
 
@@ -203,12 +208,16 @@ def shared_files_hint(spec: ServiceSpec) -> str:
 def shared_database_problem(service: Service, path: str) -> str:
     """Return why a change must fail if replicas write to a database at this container path; empty if it need not.
 
-    Replicas that shared those files before the change keep doing so, since an undo could not help.
+    Replicas that shared those files before the change keep doing so, since an undo could not help. Replicas that ask to
+    spread share them too if they outnumber the nodes.
     """
     spec, before = service.spec, service.previous_spec
-    known = {} if before is None else gathering_mounts(before, bind_sources(before.task))
     is_undone = before is None and service.spec_version > 1
-    for source, mount in () if is_undone else gathering_mounts(spec, bind_sources(spec.task)).items():
+    if is_undone or spec.task.placement.volume_affinity in (VolumeAffinity.NONE, VolumeAffinity.PREFER):
+        return ""
+    shared_mounts = _replica_mounts if asks_to_spread(spec) else gathering_mounts
+    known = {} if before is None else shared_mounts(before, bind_sources(before.task))
+    for source, mount in shared_mounts(spec, bind_sources(spec.task)).items():
         if source not in known and path.startswith(f"{normalize_path(mount.target)}/"):
             return (
                 f"the replicas share the database {path} in {source_label(source)}, and could corrupt it: "

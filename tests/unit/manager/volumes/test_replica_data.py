@@ -218,6 +218,11 @@ async def test_a_local_database_with_dumps_on_a_file_server_needs_no_confirmatio
         (None, web(), "/database/notes.db", False),
         (None, web(replicas=1), "/data/notes.db", False),
         (None, web(volume_affinity=VolumeAffinity.NONE), "/data/notes.db", False),
+        (None, web(volume_affinity=VolumeAffinity.PREFER), "/data/notes.db", False),
+        (None, web(preferences=("spread=node.id",)), "/data/notes.db", True),
+        (None, web(max_replicas=2), "/data/notes.db", True),
+        (web(max_replicas=2), web(max_replicas=2), "/data/notes.db", False),
+        (web(max_replicas=1), web(), "/data/notes.db", True),
     ],
 )
 def test_only_a_change_that_makes_replicas_share_a_database_fails(before, spec, path, fails):

@@ -74,6 +74,16 @@ async def test_a_deploy_of_database_replicas_needs_a_node_for_each(shop):
     await shop.run()
 
 
+@pytest.mark.parametrize(
+    ("arguments", "status"), [("redis:7", 0), ("--mount src=data,dst=/data redis:7", 1), ("influxdb:2", 1)]
+)
+async def test_a_redis_without_a_named_volume_can_be_scaled_outside_a_stack(shop, arguments, status):
+    await prepare(shop)
+    await shop.run(f"{CREATE} --name db {arguments}")
+    await report_image_volume(shop)
+    assert ("is a database" in await shop.run("service scale -d db=3", status=status)) == bool(status)
+
+
 async def test_nested_paths_form_a_group(shop):
     await prepare(shop)
     shop.api.local_paths = {"/srv/up", "/srv/up/media"}
