@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import posixpath
+import re
 import tarfile
 from collections.abc import Collection, Iterable, Mapping
 from pathlib import Path
@@ -17,10 +18,14 @@ from swarmpy.errors import precondition
 
 _DISTINCTIVE_BYTES: Final = 12
 """A shorter secret, such as `postgres`, may equal unrelated text, so only a file of the same name is its copy."""
+_CERTIFICATE: Final = re.compile(rb"-----BEGIN CERTIFICATE-----[A-Za-z0-9+/=\s]+-----END CERTIFICATE-----")
 
 
 def secret_files(secrets: Iterable[StackConfigOrSecret], contexts: Collection[Path]) -> dict[Path, bytes]:
-    """Return the content of each file in a build context that is a secret's source, or a `.env` with a secret."""
+    """Return the content of each file in a build context that is a secret's source, or a `.env` with a secret.
+
+    A file with nothing but certificates is public, and an image may need it too, in order to trust a CA.
+    """
     files, values = list[Path](), list[bytes]()
     for secret in secrets:
         if secret.file is not None and any(map(secret.file.resolve().is_relative_to, contexts)):
@@ -29,7 +34,8 @@ def secret_files(secrets: Iterable[StackConfigOrSecret], contexts: Collection[Pa
             values.append(value)
     env_files = (file for context in contexts if values for file in context.glob(".env*") if file.is_file())
     files += (file for file in env_files if any(value in file.read_bytes() for value in values))
-    return {file: data for file in files if file.is_file() and (data := file.read_bytes())}
+    contents = {file: file.read_bytes() for file in files if file.is_file()}
+    return {file: data for file, data in contents.items() if _CERTIFICATE.sub(b"", data).strip()}
 
 
 def find_copy(files: Mapping[Path, bytes], layer: Path) -> tuple[Path, str] | None:
@@ -57,10 +63,14 @@ class SecretGuard:
         if not self._files or layer in self._clean:
             return
         if found := await asyncio.to_thread(find_copy, self._files, layer):
+            file, path = found
+            # The image may have the file under a new name, or have its twin, such as the example that it was made from.
+            names = dict.fromkeys((file.name, posixpath.basename(path)))
+            lines = f"line{'s' * (len(names) > 1)} {' and '.join(f'`**/{name}`' for name in names)}"
             raise precondition(
                 printable(
-                    f"it contains the secret {found[0]} as {found[1]}, where everyone who gets the image could read "
-                    f"it: add the line `**/{found[0].name}` to .dockerignore; if the build needs the file, mount it "
+                    f"it contains the secret {file} as {path}, where everyone who gets the image could read "
+                    f"it: add the {lines} to .dockerignore; if the build needs the file, mount it "
                     "with `build.secrets`"
                 )
             )

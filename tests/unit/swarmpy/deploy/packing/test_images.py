@@ -14,7 +14,7 @@ import pytest
 
 from swarmpy.compose.configs_secrets import SECRET, StackConfigOrSecret
 from swarmpy.deploy.packing.archives import read_archive
-from swarmpy.deploy.packing.copied_secrets import find_copy, secret_files
+from swarmpy.deploy.packing.copied_secrets import SecretGuard, find_copy, secret_files
 from swarmpy.deploy.packing.images import PackedImage, assemble, parse_config, reuse_layers
 from swarmpy.deploy.packing.layers import Packing, pack_layer, pack_layer_file, read_members
 from swarmpy.deploy.packing.platforms import check_runnable, needed_platforms, placement_platforms
@@ -199,6 +199,23 @@ def test_an_env_file_with_a_secrets_value_counts_as_its_file(tmp_path):
     sources = ({"text": "correct horse"}, {"file": tmp_path / "pw.txt"}, {"file": tmp_path.parent / "outside"})
     secrets = [StackConfigOrSecret(SECRET, "pw", "", None, **source) for source in sources]
     assert [file.name for file in secret_files(secrets, [tmp_path])] == ["pw.txt", ".env"]
+
+
+@pytest.mark.parametrize(
+    ("labels", "is_secret"),
+    [(["CERTIFICATE"], False), (["CERTIFICATE"] * 2, False), (["CERTIFICATE", "PRIVATE KEY", "CERTIFICATE"], True)],
+)
+def test_an_image_may_contain_a_declared_secret_that_has_only_certificates(tmp_path, labels, is_secret):
+    file = tmp_path / "ca.pem"
+    file.write_text("".join(f"-----BEGIN {label}-----\nMIIB+/==\n-----END {label}-----\n" for label in labels))
+    assert bool(secret_files([StackConfigOrSecret(SECRET, "ca", "", None, file=file)], [tmp_path])) == is_secret
+
+
+async def test_the_edit_for_a_copied_secret_also_ignores_the_example_that_equals_it(tmp_path):
+    packed = pack_layer(io.BytesIO(tar_bytes([Entry("app/.env.example", b"PW=correct horse")])), tmp_path)
+    with pytest.raises(SwarmError) as raised:
+        await SecretGuard({tmp_path / ".env": b"PW=correct horse"}).check(packed.path)
+    assert "add the lines `**/.env` and `**/.env.example` to" in raised.value.message
 
 
 def test_several_platforms_become_an_index(tmp_path):
