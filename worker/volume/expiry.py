@@ -8,7 +8,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.storage.removed_volume import REMOVED_GLOB, deletion_time
+from swarmpy.model.storage.removed_volume import MAX_KEPT_S, REMOVED_GLOB, deletion_time
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
 from swarmpy.worker.volume.catalog import VolumeCatalog
@@ -16,11 +16,17 @@ from swarmpy.worker.volume.store import VolumeStore
 
 CHECK_INTERVAL_S: Final = 60.0
 """The longest time between two checks. The deadlines are wall-clock times, and that clock may be set."""
+OVERDUE_WAIT_S: Final = 3600.0
+"""The longest wait for a volume that is overdue when it is found. After a boot, the clock may yet be corrected."""
 _log: Final = structlog.get_logger()
 
 
 async def delete_expired_volumes(catalog: VolumeCatalog, clock: Clock) -> None:
-    """Delete each removed volume when its time is over, until cancelled."""
+    """Delete each removed volume when its time is over, until cancelled.
+
+    The time that it had left when it was found must also pass on the monotonic clock, in case the wall clock jumps.
+    """
+    earliest_s: dict[str, float] = {}
     loop, has_changed = asyncio.get_running_loop(), asyncio.Event()
 
     def listen(name: str) -> None:
@@ -34,12 +40,19 @@ async def delete_expired_volumes(catalog: VolumeCatalog, clock: Clock) -> None:
                 deadlines = await asyncio.to_thread(_deadlines, catalog.local)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))
-                deadlines = {}
-            now = clock.now()
-            for name in [name for name, deadline in deadlines.items() if deadline <= now]:
+                await clock.sleep(CHECK_INTERVAL_S)
+                continue
+            now, now_s = clock.now(), clock.monotonic()
+            earliest_s = {name: earliest_s.get(name, now_s + _wait_s(at - now)) for name, at in deadlines.items()}
+            left_s = {name: max(at - now, earliest_s[name] - now_s) for name, at in deadlines.items()}
+            for name in [name for name, delay_s in left_s.items() if delay_s <= 0]:
                 await _delete(catalog, name)
-            delays_s = [deadline - now for deadline in deadlines.values() if deadline > now]
+            delays_s = [delay_s for delay_s in left_s.values() if delay_s > 0]
             await race(has_changed.wait(), clock.sleep(min([CHECK_INTERVAL_S, *delays_s])))
+
+
+def _wait_s(left_s: float) -> float:
+    return min(left_s, MAX_KEPT_S) if left_s >= 0 else min(-left_s, OVERDUE_WAIT_S)
 
 
 def _deadlines(store: VolumeStore) -> dict[str, float]:

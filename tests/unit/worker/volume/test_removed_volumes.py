@@ -15,7 +15,7 @@ from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.storage.volume_claim import slot_key
 from swarmpy.model.storage.volume_transfer import replaced_name, staging_name
 from swarmpy.model.workload.helper_services import loader_name
-from swarmpy.worker.volume.expiry import CHECK_INTERVAL_S, delete_expired_volumes
+from swarmpy.worker.volume.expiry import CHECK_INTERVAL_S, OVERDUE_WAIT_S, delete_expired_volumes
 from swarmpy.worker.volume.store import Volume
 from tests.support.clock import FakeClock
 from tests.support.volume_node import VolumeNode
@@ -112,6 +112,27 @@ async def test_a_removed_volume_is_deleted_at_its_deadline_unless_it_is_being_re
 
         await until(has_expired, what="the older volume is deleted")
         assert node.volumes.find(kept) is not None
+    finally:
+        task.cancel()
+
+
+@pytest.mark.parametrize(("jumps_at_boot", "kept_s"), [(False, 7200), (True, OVERDUE_WAIT_S)])
+async def test_a_clock_that_jumps_ahead_does_not_delete_a_removed_volume(node, jumps_at_boot, kept_s):
+    async def advance(seconds: float) -> None:
+        await node.clock.advance(seconds)
+        await until(node.clock.has_sleepers, what="the check has ended")
+
+    await node.clock.advance(7200)
+    kept = await node.remove_as_deployer()
+    node.clock.shift_wall_clock(2 * MAX_KEPT_S if jumps_at_boot else 0)
+    task = asyncio.create_task(delete_expired_volumes(node.catalog, node.clock))
+    try:
+        await advance(0)
+        node.clock.shift_wall_clock(2 * MAX_KEPT_S)
+        await advance(kept_s - 1)
+        assert node.rows() == {kept: "old"}
+        await advance(CHECK_INTERVAL_S)
+        await until(lambda: node.volumes.find(kept) is None, what="the volume is deleted")
     finally:
         task.cancel()
 
