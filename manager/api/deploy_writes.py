@@ -17,7 +17,7 @@ from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.api.deploy_records import mark_undone
 from swarmpy.manager.api.networks import remove_network
 from swarmpy.manager.api.restorable import check_restorable
-from swarmpy.manager.api.route_moves import offer_routes, with_routes_taken_back
+from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, offer_routes, with_routes_taken_back
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
@@ -128,10 +128,11 @@ class DeployWriter:
             check_restorable(tx, spec, f"service {old.name}")
             if deploy.restore is not None:
                 mark_undone(tx, old.id)
-            return restore_spec(tx, old, spec, now_s), []
+            return restore_spec(tx, old, spec, now_s, sub_paths=_sub_paths(tx, deploy)), []
         if kind is DeployEventKind.RECREATED:
             options = options._replace(auth=staged.before_auth)
-            spec = keep_restrictions(with_routes_taken_back(tx, replace(spec, routes=()), spec), spec)
+            present = with_routes_taken_back(tx, replace(spec, routes=()), spec, _sub_paths(tx, deploy))
+            spec = keep_restrictions(present, spec)
         elif kind not in (DeployEventKind.RELEASED, DeployEventKind.PROTECTED) and staged.desired is not None:
             options = options._replace(auth=staged.desired.auth, source=staged.desired.source)
         if old is None:
@@ -148,6 +149,14 @@ def _coming_specs(tx: Transaction, deploy: StackDeploy) -> Iterator[ServiceSpec]
     for row in tx.find(STAGED_SERVICES, "deploy_id", deploy.id):
         if spec := row.before if is_undoing else row.desired and row.desired.spec:
             yield spec
+
+
+def _sub_paths(tx: Transaction, deploy: StackDeploy) -> SubPaths:
+    """Return the restricted routes that a deploy has added, and that its undo would drop."""
+    if deploy.run is None or deploy.run.phase is not DeployPhase.UNDOING:
+        return {}
+    rows = (row for row in tx.find(STAGED_SERVICES, "deploy_id", deploy.id) if row.digest)
+    return dropped_sub_paths([(row.desired.spec if row.desired else None, row.before) for row in rows])
 
 
 def _keep_for_undo(

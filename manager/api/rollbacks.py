@@ -19,6 +19,7 @@ from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
+from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import restore_spec
 from swarmpy.manager.policy.history import (
@@ -144,10 +145,10 @@ def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s
         revision: the deploy that an earlier transaction started to undo; 0 for the latest.
     """
     records = _records_to_undo(tx, stack, revision)
-    _check_all(tx, records, force=force)
+    sub_paths = dropped_sub_paths(_check_all(tx, records, force=force))
     steps: list[StackRollbackStep] = []
     while records and len(steps) < MAX_SERVICES_PER_TRANSACTION and not tx.is_full:
-        record, step = _undo_next(tx, records, now_s)
+        record, step = _undo_next(tx, records, sub_paths, now_s)
         mark_undone(tx, record.id)
         records.remove(record)
         steps.append(step)
@@ -173,14 +174,18 @@ def _records_to_undo(view: StoreView, stack: str, revision: int) -> list[DeployR
     return [record for record in records if not record.is_undone]
 
 
-def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool) -> None:
-    changed = []
+def _check_all(
+    view: StoreView, records: Sequence[DeployRecord], *, force: bool
+) -> list[tuple[ServiceSpec, ServiceSpec]]:
+    """Return the present and the earlier spec of each service to restore. Raises if one cannot be restored."""
+    changed, specs = [], []
     for record in records:
         service = view.get(SERVICES, record.id)
         if service is None or record.before is None or _reason_to_skip(view, record, service):
             continue
         check_restorable(view, record.before, f"service {record.name}")
         confine_rollback(view, record.before, service)
+        specs.append((service.spec, record.before))
         if spec_digest(service.spec) != record.digest:
             changed.append(record.name)
     if changed and not force:
@@ -188,16 +193,17 @@ def _check_all(view: StoreView, records: Sequence[DeployRecord], *, force: bool)
             f"{format_names('service', changed)} changed after the latest deploy: see `swarmpy service history`, and "
             "add --force to discard those changes too"
         )
+    return specs
 
 
 def _undo_next(
-    tx: Transaction, records: Sequence[DeployRecord], now_s: float
+    tx: Transaction, records: Sequence[DeployRecord], sub_paths: SubPaths, now_s: float
 ) -> tuple[DeployRecord, StackRollbackStep]:
     """Roll back the first service whose earlier ports and routes are not held by another service."""
     conflicts = []
     for record in records:
         try:
-            return record, _undo(tx, record, now_s)
+            return record, _undo(tx, record, sub_paths, now_s)
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
@@ -205,13 +211,13 @@ def _undo_next(
     raise precondition(conflicts[0])
 
 
-def _undo(tx: Transaction, record: DeployRecord, now_s: float) -> StackRollbackStep:
+def _undo(tx: Transaction, record: DeployRecord, sub_paths: SubPaths, now_s: float) -> StackRollbackStep:
     service = tx.get(SERVICES, record.id)
     if reason := _reason_to_skip(tx, record, service):
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
     assert service is not None and record.before is not None
     spec = _spec_before_deploy(record, record.before, service)
-    restored = restore_spec(tx, service, spec, now_s)
+    restored = restore_spec(tx, service, spec, now_s, sub_paths=sub_paths)
     warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
     point = latest_point(tx, record.stack)
     if point is not None and record.name in point.updated and has_new_image_for_data(spec, service.spec):

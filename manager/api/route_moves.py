@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping, Sequence
+from typing import TypeAlias
 
 from msgspec.structs import replace
 
@@ -11,8 +12,11 @@ from swarmpy.manager.policy.route_handovers import last_given_up, start_handover
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.workload.service import Service
+
+SubPaths: TypeAlias = Mapping[str, Sequence[RouteSpec]]
 
 
 def offer_routes(tx: Transaction, service: Service, spec: ServiceSpec | None, others: Iterable[ServiceSpec]) -> None:
@@ -32,18 +36,39 @@ def specs_before_latest_deploy(view: StoreView, stack: str) -> list[ServiceSpec]
     return [record.before for record in latest_deploy(view, stack) if record.before is not None]
 
 
-def with_routes_taken_back(view: StoreView, present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+def dropped_sub_paths(changes: Sequence[tuple[ServiceSpec | None, ServiceSpec | None]]) -> SubPaths:
+    """Return the restricted routes that no service has after an undo, by the address of their owner's route above them.
+
+    Args:
+        changes: the spec that each service loses, with the one that it gets back; None where it has none.
+    """
+    restored = {address for _, before in changes if before for address in _addresses(before)}
+    found: dict[str, list[RouteSpec]] = {}
+    for spec in (spec for spec, _ in changes if spec):
+        for route in (route for route in spec.routes if route.is_restricted and route.address not in restored):
+            above = (other for other in spec.routes if other.address in restored and other.host == route.host)
+            covering = (other for other in above if other.covers(route.path))
+            if parent := max(covering, key=lambda other: len(other.path), default=None):
+                found.setdefault(parent.address, []).append(route)
+    return found
+
+
+def with_routes_taken_back(
+    view: StoreView, present: ServiceSpec, restored: ServiceSpec, sub_paths: SubPaths | None = None
+) -> ServiceSpec:
     """Return a service's present spec, plus the routes of its stack that a rollback to `restored` would take.
 
     The rollback keeps the restrictions of the result, and so those that a route has gained under its other owner, even
-    if that service has been removed or rolled back first.
+    if that service has been removed or rolled back first. A route brings along its `sub_paths`, which it would open.
     """
     stack, wanted = restored.labels.get(STACK_LABEL), _addresses(restored) - _addresses(present)
     if not (stack and wanted):
         return present
     routes = last_given_up(view.find(ROUTE_HANDOVERS, "stack", stack))
     routes |= {route.address: route for other in view.find(SERVICES, "stack", stack) for route in other.spec.routes}
-    return replace(present, routes=(*present.routes, *(routes[address] for address in sorted(wanted & routes.keys()))))
+    taken = [routes[address] for address in sorted(wanted & routes.keys())]
+    taken += (route for address in sorted(wanted) for route in (sub_paths or {}).get(address, ()))
+    return replace(present, routes=(*present.routes, *taken))
 
 
 def _addresses(spec: ServiceSpec) -> set[str]:

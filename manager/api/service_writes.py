@@ -24,7 +24,7 @@ from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
     update_warnings,
 )
-from swarmpy.manager.api.route_moves import offer_routes, specs_before_latest_deploy, with_routes_taken_back
+from swarmpy.manager.api.route_moves import SubPaths, offer_routes, specs_before_latest_deploy, with_routes_taken_back
 from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
@@ -179,6 +179,7 @@ def restore_spec(
     *,
     auth: RegistryAuth | None = None,
     restored_from: int = 0,
+    sub_paths: SubPaths | None = None,
 ) -> Service:
     """Roll a service back to a spec that it had before.
 
@@ -187,8 +188,9 @@ def restore_spec(
 
     Args:
         restored_from: the version that had the spec; 0 to find it.
+        sub_paths: the `dropped_sub_paths` of the stack's rollback that this is a part of.
     """
-    spec = keep_restrictions(with_routes_taken_back(tx, service.spec, spec), spec)
+    spec = keep_restrictions(with_routes_taken_back(tx, service.spec, spec, sub_paths), spec)
     check_spec(tx, spec, service)
     check_credentials(spec, auth)
     check_feature_levels(tx, spec)

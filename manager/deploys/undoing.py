@@ -17,6 +17,7 @@ a migration, gets the new one again, once.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Final
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from swarmpy.manager.deploys.results import superseded_spec
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.policy.restore_points import stack_deploys
+from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
@@ -137,7 +139,7 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
 
 
 def _undo(state: DeployState, event: DeployEvent) -> Step | None:
-    """Return the step that reverts the deploy's changes to one service; None if the deploy did not change it."""
+    """Return the step that reverts the deploy's changes to one service; None if there is none to take now."""
     if event.kind is DeployEventKind.REMOVED:
         return _recreate(state, event)
     if (service := state.service(event.name)) is None:
@@ -169,7 +171,7 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
     return state.waiting_for_migration(service, with_own_hook=True) or _rollback(state, rolled_back, restored)
 
 
-def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:
+def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step | None:
     if service.spec.mode.is_one_off:
         return _stays(state, event, "it is a job")
     if reason := reason_to_stay(state, service):
@@ -177,8 +179,22 @@ def _discard(state: DeployState, event: DeployEvent, service: Service) -> Step:
     has_replaced = _predecessors(state, event.name) or any(other.successor == event.name for other in state.run.events)
     if event.name in state.run.failed and not has_replaced:
         return _stays(state, event, "it replaced nothing, and its logs show why it failed")
+    if event.name not in state.run.failed and (users := _auth_users(state, service)):
+        earlier = takewhile(lambda other: other.name != event.name, state.latest.values())
+        if users <= {other.name for other in earlier if other.kind is DeployEventKind.CREATED}:
+            return None  # they may be removed too, so their turn comes first
+        return _stays(state, event, "routes keep it as their auth service")
     discarded = Write(DeployEvent(DeployEventKind.DISCARDED, event.name, service.id))
     return state.waiting_for_migration(service, with_own_hook=True) or discarded
+
+
+def _auth_users(state: DeployState, service: Service) -> set[str]:
+    """Return the names of the other services whose routes would admit no one without this one."""
+    return {
+        route.service_name
+        for route in served_routes(state.view)
+        if route.service_id != service.id and (auth := route.spec.forward_auth) and auth.service == service.name
+    }
 
 
 def _recreate(state: DeployState, event: DeployEvent) -> Step:

@@ -9,6 +9,7 @@ import pytest
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.service_spec import UpdateConfig
 from swarmpy.model.states import UpdateOrder
 from tests.sim.production.model import ADMIN, OFFICE
@@ -172,3 +173,61 @@ async def test_an_undo_keeps_the_restrictions_that_the_failed_new_owner_had(worl
     assert await world.cluster.wait_until(lambda: world.cluster.entry_node.routes[HOST][1].allow == OFFICE, 60)
     async with responders(world.cluster):
         assert (await app.finish()).result is not DeployResult.SUCCEEDED
+
+
+def with_admin_path(short, number, **options):
+    routes = (
+        RouteSpec(HOST, 8000, tls=TlsMode.INTERNAL),
+        RouteSpec(HOST, 8000, path="/admin", tls=TlsMode.INTERNAL, allow=OFFICE),
+    )
+    return service(short, number, routes=routes, **options)
+
+
+def allowed(world, short):
+    return {route.path: route.allow for route in world.cluster.service(f"{APP}_{short}").spec.routes}
+
+
+@pytest.mark.parametrize(("old", "new"), [("a", "b"), ("b", "a")])
+@scenario
+async def test_a_stack_rollback_keeps_a_restricted_path_that_only_the_new_owner_had(world, old, new):
+    app = await deployed(world, routed(old, 1, allow=()), service(new, 1))
+    await app.deploy(with_admin_path(new, 2), service(old, 2))
+    await world.cluster.call(ADMIN, "RollbackStack", stack=APP)
+    assert (allowed(world, old), allowed(world, new)) == ({"/": (), "/admin": OFFICE}, {})
+
+
+@scenario
+async def test_a_stack_rollback_leaves_a_restricted_path_with_the_service_that_had_it_before(world):
+    admin = with_admin_path("front", 1).spec.routes[1]
+    app = await deployed(world, routed("api", 1, allow=()), service("front", 1, routes=(admin,)))
+    await app.deploy(with_admin_path("front", 2), service("api", 2))
+    await world.cluster.call(ADMIN, "RollbackStack", stack=APP)
+    assert (allowed(world, "api"), allowed(world, "front")) == ({"/": ()}, {"/admin": OFFICE})
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize("is_renamed", [False, True])
+@scenario
+async def test_an_undo_keeps_a_restricted_path_that_only_the_new_owner_had(world, is_new, is_renamed):
+    others = () if is_new else (service("front", 1),)
+    app = await deployed(world, routed("api", 1, allow=()), service("worker", 1), *others)
+    worker = service("worker", 2, fate="-crash", healthy=("front",))
+    deploy = await app.deploy(
+        with_admin_path("front", 2), *(() if is_renamed else (service("api", 1),)), worker, prune=True
+    )
+    assert (deploy.result, allowed(world, "api")) == (DeployResult.ROLLED_BACK, {"/": (), "/admin": OFFICE})
+
+
+@pytest.mark.parametrize("is_tool_new", [False, True])
+@pytest.mark.parametrize("is_login_first", [False, True])
+@scenario
+async def test_an_undo_keeps_a_new_auth_service_only_if_a_route_still_needs_it(world, is_tool_new, is_login_first):
+    app = await deployed(world, service("worker", 1), *(() if is_tool_new else (routed("tool", 1),)))
+    route = RouteSpec(HOST, 8000, tls=TlsMode.INTERNAL, forward_auth=ForwardAuthSpec(f"{APP}_login", 8000))
+    login = service("login", 1, host=OTHER, healthy=() if is_login_first else ("tool",))
+    tool = service("tool", 1, routes=(route,), healthy=("login",) if is_login_first else ())
+    worker = service("worker", 2, fate="-crash", healthy=("login", "tool"))
+    deploy = await app.deploy(*ordered(tool, login, is_login_first), worker)
+    assert deploy.result is DeployResult.ROLLED_BACK
+    assert app.numbers == ({"worker": 1} if is_tool_new else {"worker": 1, "tool": 1, "login": 1})
+    assert ("still changed: app_login" in deploy.message) is not is_tool_new
