@@ -55,7 +55,7 @@ def _find(node: YamlNode, path: tuple[str, ...]) -> Iterator[StackDiagnostic]:
         elif _is_misspelling(name) or name.lower().startswith(EXTENSION):
             fix = _fix(name, service, is_valid_level=is_valid_level)
             has_settings = isinstance(child.value, dict) and not child.value.keys().isdisjoint(EXTENSION_SETTINGS)
-            is_refused = has_settings and (bool(service) or _is_misspelling(name))
+            is_refused = has_settings and _is_misspelling(name)
             verb = "would be ignored, with its settings" if is_refused else "is ignored"
             yield StackDiagnostic(child.location, ".".join((*path, name)), f"{verb}: {fix}", is_remark=not is_refused)
         elif service:  # another tool's key, below which `x-swarmpy` may have slipped

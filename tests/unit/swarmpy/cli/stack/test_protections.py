@@ -31,7 +31,7 @@ async def test_a_near_miss_of_the_extension_with_its_settings_is_refused(project
 
 async def test_other_extension_keys_stay_free(project):
     project.write(
-        "x-swarmpy-notes: {backup: daily}\nservices: {web: {image: web, x-swarm: {a: 1}, x-ops: {backup: 1}}}"
+        "x-swarmpy-notes: {backup: daily}\nservices: {web: {image: web, x-swarm: {a: 1}, x-swarmpy-off: {backup: 1}}}"
     )
     await project.deploy()
 
