@@ -139,10 +139,10 @@ class DocsCluster(Cluster):
                 await client.containers.remove(container.id, force=True, volumes=True)
         await tasks_gone(client, services)
 
-        async def has_no_containers() -> bool:  # the node removes a task's container after the task is gone
-            return not await client.containers.list(every=True)
+        async def has_unused_volumes() -> bool:  # the node releases a task's volumes after the task is gone
+            return not any([(await client.volumes.get(volume.name)).used_by for volume in await client.volumes.list()])
 
-        await until(has_no_containers, what="the containers are removed")
+        await until(has_unused_volumes, what="the volumes are released")
         for network in await client.networks.list():
             if network.spec.name not in ("bridge", "host", "none"):
                 await client.networks.remove(network.id)
