@@ -56,10 +56,10 @@ async def test_node_flag_acts_on_that_node_only(swarm):
     assert (await manager.cli("volume", "ls", "-q")).out == "local\n"
 
 
-@pytest.mark.parametrize(("node", "message"), [("", "a node's name or id must have"), ("nöde", "no such node: nöde")])
-async def test_bad_node_is_an_error_even_if_missing_objects_are_not(swarm, node, message):
+@pytest.mark.parametrize(("node", "status", "message"), [("", 2, "--node is empty"), ("nöde", 1, "no such node: nöde")])
+async def test_bad_node_is_an_error_even_if_missing_objects_are_not(swarm, node, status, message):
     output = await swarm.manager.cli("image", "rm", "--force", "--node", node, IMAGE, check=False)
-    assert output.status == 1
+    assert output.status == status
     assert message in output.err
 
 
