@@ -213,9 +213,9 @@ def _request(
     deploy: StackDeploy, volumes: Sequence[tuple[BackupSubject, bool]], now_s: float, tx: Transaction
 ) -> StackDeploy:
     assert deploy.run is not None
-    requests = list(deploy.run.backup_requests)
+    requests, by_admin = list(deploy.run.backup_requests), _is_by_admin(tx, deploy)
     for covered, has_writers in volumes[: MAX_CHANGES // 2]:  # the next pass requests the others
-        status = plan.request(tx, covered, BackupWork.BACKUP, now_s, by_admin=_is_by_admin(tx, deploy))
+        status = plan.request(tx, covered, BackupWork.BACKUP, now_s, by_admin=by_admin)
         requests.append(BackupRequest(status.volume, status.backup.requested, has_writers))
     return with_run(deploy, backup_requests=tuple(requests))
 
