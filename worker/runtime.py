@@ -346,7 +346,7 @@ class TaskRuntime:
             is_kept=records.exists,
             keep_log=LogCatalog(self.logs, lambda: self.runner.service_tasks()).keep,  # noqa: PLW0108  # no runner yet
             starts=self._make_start_monitor(),
-            file_keeper=None if self.containers is None else self.containers.file_keeper,
+            own_files=None if self.containers is None else self.containers.own_files,
             contact=ManagerContact(self._clock, self._node_env.state_dir / "run"),
         )
 

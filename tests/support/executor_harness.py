@@ -22,7 +22,7 @@ from swarmpy.worker.executor.container.chroot import ImageDirectory
 from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
-from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+from swarmpy.worker.executor.container.kept_files import ContainerFileManager
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
@@ -150,8 +150,8 @@ class ExecutorHarness:
     def _create_executor(self, preparation: ContainerPreparer, catalog: VolumeCatalog, cgroups: CgroupManager) -> None:
         state = self.state
         relief = FullDiskRelief(DiskReserve(str(state)), self.images, self.directories, tuple)
-        self.keeper = ContainerFileKeeper(self.volumes, self.images, self.directories, self.clock)
-        self.unsaved = UnsavedFileTracker(catalog, relief, self.keeper, self.directories, self.clock)
+        self.own_files = ContainerFileManager(self.volumes, self.images, self.directories, self.clock)
+        self.unsaved = UnsavedFileTracker(catalog, relief, self.own_files, self.directories, self.clock)
         self.executor = ContainerExecutor(
             client=self.containerd,
             images=self.images,

@@ -21,7 +21,7 @@ from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask, UserRequest
 
 if TYPE_CHECKING:
-    from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+    from swarmpy.worker.executor.container.kept_files import ContainerFileManager
 
 MIN_RUN_S: Final = 10.0
 """A program that exits sooner has failed to start. Docker's restart policy uses the same time."""
@@ -31,19 +31,19 @@ _KILLED: Final = (None, 128 + signal.SIGKILL)
 class FileHandover:
     """Decides when a service container's files are searched, kept, handed over and rescued.
 
-    `keeper` is None on a node without containers. `find_task` returns a task of this node by its ID.
+    `own_files` is None on a node without containers. `find_task` returns a task of this node by its ID.
     """
 
     def __init__(
-        self, keeper: ContainerFileKeeper | None, find_task: Callable[[str], TrackedTask | None], clock: Clock
+        self, own_files: ContainerFileManager | None, find_task: Callable[[str], TrackedTask | None], clock: Clock
     ) -> None:
-        self._keeper, self._find_task, self._clock = keeper, find_task, clock
+        self._own_files, self._find_task, self._clock = own_files, find_task, clock
 
-    def _keeper_of(self, task: Assignment) -> ContainerFileKeeper | None:
-        return self._keeper if not task.local and task.version.task.runtime is Runtime.CONTAINER else None
+    def _own_files_of(self, task: Assignment) -> ContainerFileManager | None:
+        return self._own_files if not task.local and task.version.task.runtime is Runtime.CONTAINER else None
 
     def must_wait(self, tracked: TrackedTask) -> bool:
-        """Return whether a task's predecessor is on its way out, and may leave files to it."""
+        """Return whether a task's predecessor is stopping, and may leave files to it."""
         earlier = self._find_task(tracked.assignment.continues)
         if earlier is None or earlier.released or tracked.status.pid or tracked.status.local_restarts:
             return False
@@ -67,20 +67,20 @@ class FileHandover:
 
     async def before_start(self, tracked: TrackedTask) -> KeptFiles:
         """Give a task its predecessor's files, and return what it has now."""
-        if (keeper := self._keeper_of(tracked.assignment)) is None:
+        if (own_files := self._own_files_of(tracked.assignment)) is None:
             return KeptFiles.NONE
         task = tracked.assignment
         earlier = None if tracked.status.local_restarts else self._find_task(task.continues)
         if earlier is not None and earlier.status.kept_files and (earlier.released or _shares_files(earlier, task)):
-            await keeper.before_start(task, earlier.assignment, copies=not earlier.released)
+            await own_files.before_start(task, earlier.assignment, copies=not earlier.released)
             return earlier.status.kept_files
-        await keeper.before_start(task, None)
+        await own_files.before_start(task, None)
         return tracked.status.kept_files
 
     async def clear(self, task: Assignment) -> None:
         """Delete the temporary files, PID files and sockets of a task that restarts in place."""
-        if (keeper := self._keeper_of(task)) is not None and task.file_fate is FileFate.KEEP:
-            await keeper.clear(task)
+        if (own_files := self._own_files_of(task)) is not None and task.file_fate is FileFate.KEEP:
+            await own_files.clear(task)
 
     def start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> float:
         """Return the Unix time at which a task's start ends, if its status has just shown that; otherwise 0.
@@ -89,7 +89,7 @@ class FileHandover:
             before: the previous status; None if a new worker has found the task running.
         """
         status = tracked.status
-        if self._keeper_of(tracked.assignment) is None or status.state.is_stopped:
+        if self._own_files_of(tracked.assignment) is None or status.state.is_stopped:
             return 0.0
         if status.has_listened and before is not None and not before.has_listened:
             return self._clock.now()
@@ -100,25 +100,27 @@ class FileHandover:
         return status.ready_since + (0.0 if tracked.health.is_checked or before is None else DEFAULT_START_S)
 
     async def record_start_end(self, task: Assignment, at: float, *, is_estimate: bool) -> None:
-        if (keeper := self._keeper_of(task)) is not None:
-            await keeper.record_start_end(task, at, is_estimate=is_estimate)
+        if (own_files := self._own_files_of(task)) is not None:
+            await own_files.record_start_end(task, at, is_estimate=is_estimate)
 
     async def search(self, tracked: TrackedTask) -> KeptFiles:
         """Return what a running task's container holds. Raises SwarmError."""
         task, known = tracked.assignment, tracked.status.kept_files
-        keeper = self._keeper_of(task)
-        return known if keeper is None or task.file_fate is not FileFate.KEEP else await keeper.search(task, known)
+        own_files = self._own_files_of(task)
+        return (
+            known if own_files is None or task.file_fate is not FileFate.KEEP else await own_files.search(task, known)
+        )
 
     async def after_exit(self, tracked: TrackedTask) -> KeptFiles:
         """Return what a task that is about to end leaves to the replica's next task."""
         task, status, ended = tracked.assignment, tracked.status, tracked.ended
-        keeper = self._keeper_of(task)
-        if keeper is None or task.file_fate is FileFate.NONE or status.state < TaskState.READY:
+        own_files = self._own_files_of(task)
+        if own_files is None or task.file_fate is FileFate.NONE or status.state < TaskState.READY:
             return KeptFiles.NONE
         is_stopped = ended is None or tracked.is_withdrawn or tracked.restart.request is not UserRequest.NONE
         is_killed = ended is not None and ended.exit_code in _KILLED and not tracked.stop.failure
         is_brief = ended is not None and not tracked.stop.failure and ended.at - status.at < MIN_RUN_S
-        return await keeper.after_exit(
+        return await own_files.after_exit(
             task,
             status.kept_files,
             is_lost=is_stopped or is_killed,
@@ -128,11 +130,11 @@ class FileHandover:
     async def for_release(self, tracked: TrackedTask) -> Assignment:
         """Return a stopped task's assignment with the fate that its files really get."""
         task, fate, kept = tracked.assignment, tracked.file_fate, tracked.status.kept_files
-        keeper = self._keeper_of(task)
-        if keeper is None or fate is FileFate.NONE:
+        own_files = self._own_files_of(task)
+        if own_files is None or fate is FileFate.NONE:
             return task
         # COMPAT(0.10.0): the first update after the upgrade loses nothing that a running task has written.
-        if fate is FileFate.DISCARD and kept is KeptFiles.DATA and await keeper.predates_rules(task):
+        if fate is FileFate.DISCARD and kept is KeptFiles.DATA and await own_files.predates_rules(task):
             fate = FileFate.RESCUE
         if not kept or (fate is FileFate.RESCUE and kept is not KeptFiles.DATA):
             fate = FileFate.DISCARD

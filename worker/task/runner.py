@@ -41,7 +41,7 @@ from swarmpy.worker.task.state import NEVER, Process, TaskOperationKind, TaskSte
 from swarmpy.worker.task.tracked_task import AssignmentsView, TrackedTask, UserRequest, recover_task
 
 if TYPE_CHECKING:
-    from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+    from swarmpy.worker.executor.container.kept_files import ContainerFileManager
     from swarmpy.worker.task.start_monitor import StartMonitor
 
 RETRY_BASE_S: Final = 0.1
@@ -85,7 +85,7 @@ class TaskRunner:
         starts: StartMonitor | None = None,
         contact: ManagerContact | None = None,
         wait_for_disk: WaitForDisk | None = None,
-        file_keeper: ContainerFileKeeper | None = None,
+        own_files: ContainerFileManager | None = None,
     ) -> None:
         """
         Args:
@@ -99,7 +99,7 @@ class TaskRunner:
             events: receives status changes of service tasks, and health changes of all tasks.
             is_kept: returns whether an ID without a task record belongs to a standalone container, which is no orphan.
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
-            starts, file_keeper: observe service containers' starts, and keep their files; None without containers.
+            starts, own_files: observe service containers' starts, and keep their files; None without containers.
             contact: tracks the contact with the managers. The default has no state from earlier workers.
             wait_for_disk: see `TaskOperations`.
         """
@@ -121,7 +121,7 @@ class TaskRunner:
         self._down_tasks = frozenset[str](), frozenset[str]()
         self._down_listener: Callable[[frozenset[str], frozenset[str]], None] | None = None
         self.recovered, self.has_tasks = asyncio.Event(), asyncio.Event()
-        self._files = FileHandover(file_keeper, self._tasks.get, clock)
+        self._files = FileHandover(own_files, self._tasks.get, clock)
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle, self._files
         self._operations = TaskOperations(
             executors, journal, self.reports, clock, *callbacks, keep_log, starts, wait_for_disk

@@ -37,7 +37,7 @@ from swarmpy.worker.executor.container.executor import ContainerExecutor
 from swarmpy.worker.executor.container.features import detect_features
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.image_volumes import ImageVolumes
-from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+from swarmpy.worker.executor.container.kept_files import ContainerFileManager
 from swarmpy.worker.executor.container.mount_setup import ContainerMountPreparer
 from swarmpy.worker.executor.container.preparer import ContainerPreparer
 from swarmpy.worker.executor.container.protocols import ContainerOutputRetainer, TaskNetworking
@@ -227,8 +227,8 @@ class ContainerSubsystem:
         directories = TaskDirectories(state_dir / "tasks")
         self.preparer = self._make_preparer(state_dir, networks, files, node, cgroups, file)
         relief = FullDiskRelief(DiskReserve(str(state_dir)), self.images, directories, tasks)
-        self.file_keeper = ContainerFileKeeper(self.volumes, self.images, directories, clock)
-        self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.file_keeper, directories, clock)
+        self.own_files = ContainerFileManager(self.volumes, self.images, directories, clock)
+        self.unsaved_files = UnsavedFileTracker(self.volume_catalog, relief, self.own_files, directories, clock)
         self.sent_files = self._make_sent_files(files, directories, tasks, clock)
         self.executor = ContainerExecutor(
             client=self.client,

@@ -46,7 +46,7 @@ SEARCH_TIMEOUT_S: Final = 10.0
 _log: Final = structlog.get_logger()
 
 
-class ContainerFileKeeper:
+class ContainerFileManager:
     """Searches, clears and hands over the own files of service containers. Every method can be repeated."""
 
     def __init__(self, volumes: VolumeStore, images: ImageProvider, directories: TaskDirectories, clock: Clock) -> None:

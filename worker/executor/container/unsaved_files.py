@@ -38,7 +38,7 @@ from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operati
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, with_journals
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
-from swarmpy.worker.executor.container.kept_files import ContainerFileKeeper
+from swarmpy.worker.executor.container.kept_files import ContainerFileManager
 from swarmpy.worker.executor.container.rescued_volumes import (
     Rescue,
     choose_expired,
@@ -132,11 +132,11 @@ class UnsavedFileTracker:
         self,
         catalog: VolumeCatalog,
         relief: FullDiskRelief,
-        keeper: ContainerFileKeeper,
+        own_files: ContainerFileManager,
         directories: TaskDirectories,
         clock: Clock,
     ) -> None:
-        self._keeper = keeper
+        self._own_files = own_files
         self._catalog, self._relief, self._directories, self._clock = catalog, relief, directories, clock
         self._running = RunningTaskSearch(self._roots, clock)
         self._rescues: Sequence[Rescue] | None = None
@@ -270,10 +270,10 @@ class UnsavedFileTracker:
         sent = [root for root in roots if root.is_sent]
         if fate is FileFate.KEEP:
             await self._save(task, sent, f"{task.id}-sent", is_displaced=False)
-            await self._keeper.clear(task)
+            await self._own_files.clear(task)
             return True
         if fate is FileFate.RESCUE:
-            roots = [*sent, *await self._keeper.roots(task)]
+            roots = [*sent, *await self._own_files.roots(task)]
         await self._save(task, roots, task.id, is_displaced=fate is FileFate.RESCUE, may_delete_others=True)
         try:
             await run_tree_operation(files.searched_marker.touch)

@@ -25,7 +25,7 @@ class Replica:
     """The tasks of one replica, whose overlay layers are plain directories."""
 
     def __init__(self, state):
-        self.harness, self.keeper = (harness := ExecutorHarness(state)), harness.keeper
+        self.harness, self.own_files = (harness := ExecutorHarness(state)), harness.own_files
         self.task, self.kept, self.started = None, KeptFiles.NONE, 0
         harness.images.mounts = self._mounts
 
@@ -47,13 +47,15 @@ class Replica:
         new = task(f"t{self.started}", ["run"], mounts=(Mount(type=MountType.VOLUME, target="/data"),))
         self.task = replace(new, keeps_files=True, file_fate=FileFate.KEEP, **fields)
         await self.harness.executor.prepare(self.task, ())
-        await self.keeper.before_start(self.task, earlier)
+        await self.own_files.before_start(self.task, earlier)
 
     async def end_start(self, *, before_writes):
-        await self.keeper.record_start_end(self.task, time.time() + (-HOUR_S if before_writes else HOUR_S))
+        await self.own_files.record_start_end(self.task, time.time() + (-HOUR_S if before_writes else HOUR_S))
 
     async def exit(self, fate=FileFate.KEEP, *, has_failed_start=False):
-        self.kept = await self.keeper.after_exit(self.task, self.kept, is_lost=False, has_failed_start=has_failed_start)
+        self.kept = await self.own_files.after_exit(
+            self.task, self.kept, is_lost=False, has_failed_start=has_failed_start
+        )
         await self.harness.executor.release(replace(self.task, file_fate=fate if self.kept else FileFate.DISCARD), ())
         kept, self.kept = self.kept, self.kept if fate is FileFate.KEEP else KeptFiles.NONE
         return kept
@@ -84,9 +86,9 @@ async def replica(tmp_path):
 )
 async def test_what_is_kept(replica, path, content, during_start, later):
     write_files(replica.layer, {path: content})
-    assert await replica.keeper.search(replica.task, KeptFiles.NONE) is during_start
+    assert await replica.own_files.search(replica.task, KeptFiles.NONE) is during_start
     await replica.end_start(before_writes=True)
-    assert await replica.keeper.search(replica.task, KeptFiles.NONE) is later
+    assert await replica.own_files.search(replica.task, KeptFiles.NONE) is later
 
 
 async def test_the_next_task_gets_the_files_without_those_of_the_old_process(replica, tmp_path, monkeypatch):
@@ -101,7 +103,7 @@ async def test_the_next_task_gets_the_files_without_those_of_the_old_process(rep
     await replica.exit()
     earlier = replica.task
     await replica.start()
-    await replica.keeper.before_start(replica.task, earlier)  # as after a restart of the worker
+    await replica.own_files.before_start(replica.task, earlier)  # as after a restart of the worker
     assert replica.files() == ["app/logs/a.log", "app/upload"]
     assert not (replica.layer / "run/app").exists() and (outside / "run/host.pid").exists()
     assert [path.name for path in replica.volume.iterdir()] == ["row"]
