@@ -130,6 +130,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         if request.end_drill:
             cluster = await self._cluster.end_drill(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
+        if request.decline_mesh:
+            await self._mesh.decline(checked_request_id(request))
+            return pb.UpdateClusterResponse(cluster=_cluster_to_proto(self._cluster.get()))
         if request.accept_older_state:
             cluster = await self._cluster.accept_older_state(checked_request_id(request), force=request.force)
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))

@@ -76,7 +76,11 @@ class CertificateAuthority:
         now_s = self._clock.now()
         accepted = check_join_token(self._store.view(), cluster, token, now_s)
         if mesh_problem and cluster.spec.mesh is not None:
-            raise precondition(f"this node cannot join the swarm's mesh: {mesh_problem}")
+            is_alone = len(self._store.view().all(NODES)) == 1
+            opt_out = (
+                "; or, for unencrypted traffic between nodes, run `swarmpy swarm update --mesh=false` on the manager"
+            )
+            raise precondition(f"this node cannot join the swarm's mesh: {mesh_problem}{opt_out if is_alone else ''}")
         role = accepted.role
         new_node_id = new_id(self._random_bytes)
         # Sign before writing the row, so that an invalid CSR leaves nothing behind.

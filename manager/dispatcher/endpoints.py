@@ -434,6 +434,7 @@ class EndpointSet:
             nodes=tuple(self._node_addresses.rows),
             host_ports=tuple(self._host_ports.rows),
             mesh=self._mesh,
+            retired_mesh_key="" if self._cluster is None else self._cluster.mesh_status.retired_key,
         )
         update = _with_backends(update, self._backends.rows)
         return EncodedEndpointsUpdate(0, self._published_revision, ENCODER.encode(update))

@@ -1,4 +1,4 @@
-"""The checks before a swarm is converted to the mesh, and the preview of what that will interrupt. Pure."""
+"""The checks of requests to convert a swarm to the mesh or to do without it, and a conversion's preview. Pure."""
 
 from __future__ import annotations
 
@@ -11,16 +11,18 @@ from swarmpy.manager.membership.restarts import manager_problem, summarize
 from swarmpy.manager.mesh import conversion
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
+from swarmpy.manager.policy.remedies import CANCEL_CONVERSION
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots import requests as reboot_requests
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import bounded
+from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import NodeReboot
 from swarmpy.model.networking.endpoints import Transport
-from swarmpy.model.networking.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec
+from swarmpy.model.networking.mesh import MeshImpact, MeshNodeImpact, MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.validate.mesh import check_mesh, with_free_range
 
 
@@ -58,8 +60,36 @@ def converting(view: StoreView, requested: MeshSpec, now_s: float, *, force: boo
     # them later instead.
     if obstacles := [*(conversion.blockers(view) if current is None else ()), *_risks(view, force)]:
         raise precondition(f"the swarm cannot be converted yet: {summarize(obstacles)}")
-    status = replace(status, phase=MeshPhase.PREPARING, problems=(), is_forced=force)
+    status = replace(status, phase=MeshPhase.PREPARING, problems=(), is_forced=force, is_declined=False)
     return replace(cluster, spec=replace(cluster.spec, mesh=mesh), mesh_status=status)
+
+
+def declined(view: StoreView) -> Cluster:
+    """Return the cluster after an admin has chosen to do without the mesh.
+
+    A mesh is turned off only while the swarm has one node, so that no traffic between nodes ever returns to plaintext.
+
+    Raises:
+        SwarmError: FAILED_PRECONDITION if the mesh has to stay.
+    """
+    cluster = get_cluster(view)
+    require_feature_level(cluster, "the choice to do without the mesh", features.MESH_CHOICE)
+    if cluster.spec.mesh is None:
+        return replace(cluster, mesh_status=replace(cluster.mesh_status, is_declined=True))
+    if cluster.mesh_status.phase is not MeshPhase.ACTIVE:
+        raise precondition(f"the swarm is being converted to the mesh: run {CANCEL_CONVERSION.quoted} first")
+    node, *others = view.all(NODES)
+    if others:
+        raise precondition(
+            f"the mesh can be turned off only while the swarm has one node, and it has {len(others) + 1}: remove the "
+            "others with `swarmpy node rm` first, also those that are down"
+        )
+    if ":" in node.addr and all(":" in address for address in node.mesh_endpoints):
+        raise precondition(f"node {node.name} has only IPv6, so its containers need the mesh: give it an IPv4 address")
+    Operations(view).admit(holds.of_conversion(view, cluster))
+    key = (node.mesh and node.mesh.public_key) or (node.description.mesh and node.description.mesh.public_key) or ""
+    status = MeshStatus(is_declined=True, retired_key=key)
+    return replace(cluster, spec=replace(cluster.spec, mesh=None), mesh_status=status)
 
 
 def canceled(view: StoreView) -> Cluster:

@@ -20,6 +20,8 @@ from swarmpy.model.workload.rollout_status import RolloutAction
 
 CANCEL_REBOOTS: Final = Remedy(("node", "reboot", "--cancel"), "cancel all reboots that have not happened yet")
 CANCEL_CONVERSION: Final = Remedy(("operation", "cancel", "conversion"), "switch no more nodes to the mesh")
+DECLINE_MESH: Final = Remedy(("swarm", "update", "--mesh=false"), "leave the traffic between nodes unencrypted")
+CONVERT_TO_MESH: Final = Remedy(("swarm", "update", "--mesh"), "list what a conversion to the mesh stops, and start it")
 RESUME_CONVERSION: Final = Remedy(("swarm", "update", "--mesh", "--yes", "--detach"), "resume the conversion")
 FINALIZE_UPGRADE: Final = Remedy(("swarm", "upgrade", "--finalize"), "keep the new release")
 RESUME_UPGRADE: Final = Remedy(("swarm", "upgrade", "--resume"), "retry the node, and continue the upgrade")

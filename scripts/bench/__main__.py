@@ -61,7 +61,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "growth": {"busybox": "busybox-static"},
     "handover": {"wrk": "wrk", "haproxy": "haproxy"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
-    "install": {"sshd": "openssh-server"},
+    "install": {"sshd": "openssh-server", "wg": "wireguard-tools", "wireguard-go": "wireguard-go"},
     "kept_files": {"busybox": "busybox-static", "dockerd": "docker.io", "docker-compose": "docker-compose"},
     "sent_writes": {
         "busybox": "busybox-static",

@@ -93,7 +93,7 @@ class SwarmpyServer:
             (self.node.state_dir / NODE_FILE).write_text(f'[containers]\nruntime = "{self._runtime}"\n')
         self.boot()
         await self.node.ready()
-        await run(self, "swarm", "init")
+        await run(self, "swarm", "init", "--mesh=false")  # one node sends nothing through it, and needs no WireGuard
         await _load(self, IMAGE)
 
     def add_route(self, stack: dict[str, Any], host: str) -> None:

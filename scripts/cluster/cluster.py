@@ -103,7 +103,7 @@ class Cluster:
         """Form a cluster from the started nodes, with the first `managers` of them as managers."""
         first, *others = self.nodes
         await first.ready()
-        await first.client.node.init(self.spec)
+        await first.client.node.init(self.spec, use_mesh=False)  # it has a mesh only if its spec does
         self.managers.append(first)
         await self._wait_until_ready(first, NodeRole.MANAGER)
         await self.join(others[: managers - 1], NodeRole.MANAGER)

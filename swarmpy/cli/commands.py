@@ -82,7 +82,7 @@ COMMANDS: Final = {
 }
 EPILOG: Final = """\b
 Getting started, from any machine that can reach a server over SSH:
-  swarmpy swarm init --host root@SERVER --mesh --firewall
+  swarmpy swarm init --host root@SERVER --firewall
   swarmpy swarm update --acme-email ADDRESS   get certificates for HTTPS
   swarmpy stack deploy --build shop           deploy ./compose.yaml
   swarmpy node add root@SERVER2               add a server

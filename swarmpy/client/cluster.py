@@ -19,6 +19,8 @@ from swarmpy.client.results import (
     Tokens,
     UnlockKeys,
 )
+from swarmpy.errors import precondition
+from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens
@@ -91,7 +93,7 @@ class ClusterCalls:
         return from_proto(await self._call(self._stub.GetMeshImpact, request, timeout_s), MeshImpact)
 
     async def convert_to_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> None:
-        """Have the managers move the swarm onto a WireGuard mesh, which replaces all tasks and cannot be undone.
+        """Have the managers move the swarm onto a WireGuard mesh, which replaces all tasks.
 
         `Cluster.mesh_status` and `Node.mesh` show the progress. Repeating the call does no harm.
 
@@ -101,6 +103,19 @@ class ClusterCalls:
         request = pb.ConvertToMeshRequest(request_id=self._call.request_id(), force=force)
         fill(request.mesh, spec)
         await self._call(self._stub.ConvertToMesh, request, timeout_s)
+
+    async def decline_mesh(self, *, timeout_s: float | None = None) -> Cluster:
+        """Leave the traffic between nodes unencrypted, and end the issue `mesh_missing`.
+
+        A mesh that is on is turned off, which replaces the tasks that have ports. That needs a swarm of one node.
+        """
+        # COMPAT(0.10.0): a leader of the last release would take the request for an update of the settings.
+        if (await self.get(timeout_s=timeout_s)).cluster.feature_level < features.MESH_CHOICE:
+            raise precondition(
+                "the mesh can be declined once the swarm's upgrade is finalized: see `swarmpy swarm upgrade`"
+            )
+        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), decline_mesh=True)
+        return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 
     async def consensus(self, *, timeout_s: float | None = None) -> Consensus:
         """Return the Raft status as seen by this node's manager. Needs no quorum."""

@@ -68,6 +68,7 @@ class LocalNode:
         self,
         spec: ClusterSpec,
         *,
+        use_mesh: bool | None = True,
         advertise_addr: str = "",
         listen_addr: str = "",
         data_path_addr: str = "",
@@ -77,11 +78,14 @@ class LocalNode:
         """Make this node the first manager of a new cluster.
 
         Args:
+            use_mesh: applies if `spec` has no mesh. True adds one if the node runs as root on an address other than
+                loopback, False declines it, and None creates none but leaves the choice open.
             advertise_addr: host or host:port; empty takes the node's address and port 2377.
         """
         from swarmpy.client.results import Initialised
 
         request = pb.InitRequest(
+            use_mesh=use_mesh,
             request_id=self._call.request_id(),
             advertise_addr=advertise_addr,
             listen_addr=listen_addr,

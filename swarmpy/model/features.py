@@ -41,6 +41,9 @@ PROTECTIONS: Final = 13  # COMPAT(0.10.0)
 BACKUP_SCOPE: Final = 13  # COMPAT(0.10.0)
 """Minimum feature level at which backups cover directories and each node's copy of a volume, and record their pause."""
 
+MESH_CHOICE: Final = 13  # COMPAT(0.10.0)
+"""Minimum feature level at which an admin can decline the mesh, and a swarm without it has an issue until then."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like the last release, for testing upgrades."""
 

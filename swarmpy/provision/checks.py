@@ -11,7 +11,7 @@ import msgspec
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.version_order import is_outdated_release, version_key
-from swarmpy.model.networking.mesh import MeshSpec
+from swarmpy.model.networking.mesh import OPT_OUT, MeshSpec
 from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
 from swarmpy.model.validate.mesh import find_overlap, with_initial_mesh_range
 from swarmpy.provision.archive import ReleaseArchive
@@ -266,6 +266,16 @@ def port_problems(facts: HostFacts, own_ports: Sequence[int], peer_ports: Sequen
             f"it cannot connect to the manager at {address}: allow {address.port}/tcp in the manager's firewall, "
             "and check that this host has a route to that address"
         )
+    is_private = is_ip_address(facts.peer_address) and is_private_address(facts.peer_address)
+    if (
+        closed
+        and is_private
+        and not find_overlap(facts.peer_address, {net: net for net in facts.local_subnets.split()})
+    ):
+        yield (
+            "the manager advertises a private address: if this host is at another site, run `swarmpy swarm "
+            "reconnect --advertise-addr PUBLIC_ADDRESS` for the manager first"
+        )
     if closed and is_through_nat:
         yield (
             "it connects from its public address, which a security group's rule for its own members does not match: "
@@ -281,7 +291,8 @@ def first_mesh_problems(facts: HostFacts, spec: ClusterSpec) -> Iterator[str]:
     """Check that a host can create a swarm with the WireGuard mesh in `spec`. Does nothing if `spec` has no mesh."""
     if spec.mesh is None:
         return
-    yield from _wireguard_problems(facts, spec.mesh.port, "choose another port with --mesh-port")
+    for problem in _wireguard_problems(facts, spec.mesh.port, "choose another port with --mesh-port"):
+        yield problem + OPT_OUT
     try:
         with_initial_mesh_range(spec, tuple(facts.local_subnets.split()))
     except SwarmError as error:

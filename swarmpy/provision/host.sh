@@ -24,6 +24,7 @@ missing_packages() {
     done
     has_wireguard_module || has wireguard-go || printf 'wireguard-go '
     [ -z "${with_ufw:-}" ] || has ufw || printf 'ufw '
+    [ -z "${with_crun:-}" ] || has crun || printf 'crun '
     [ -z "${with_restic:-}" ] || has restic || printf 'restic '
     if grep -qs Y /sys/module/apparmor/parameters/enabled && ! has apparmor_parser; then printf apparmor; fi
 }
@@ -186,6 +187,13 @@ select_restic() {
     if printf '%s\n' "$min_restic" "$(offered_version restic)" | sort -CV; then with_restic=true; fi
 }
 
+# Add crun to the packages to install, if apt has it. Without it, the node uses runc.
+select_crun() {
+    if has crun || ! has apt-get; then return; fi
+    update_package_lists
+    if [ -n "$(offered_version crun)" ]; then with_crun=true; fi
+}
+
 # unpack NAME SHA256: turn the uploaded archive into the release NAME, which is complete whenever it exists.
 unpack() {
     cd "$top/releases"
@@ -274,6 +282,7 @@ install_release() (
     trap '[ -L "$top/current" ] || { rm -rf "$release"; rmdir "$top/releases" "$top" 2>/dev/null || true; }' EXIT
     (unpack "$1" "$2")
     [ -e "$release/bin/restic" ] || select_restic 9<&-
+    select_crun 9<&-
     install_packages 9<&-
     keep_packages || true # the node tries again, and reports a failure
     activate "$1" "$3"

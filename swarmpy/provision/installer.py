@@ -122,10 +122,15 @@ class Installer:
             raise _problems_error([f"{login}: {host.message}"])
         return host
 
-    async def prepare_first(self, host: ExaminedHost, addresses: FirstAddresses, spec: ClusterSpec) -> None:
+    async def prepare_first(
+        self, host: ExaminedHost, addresses: FirstAddresses, spec: ClusterSpec, *, advertises_public: bool
+    ) -> None:
         """Install and start the node that will create a swarm, unless it already is a manager.
 
         A restore calls this again once the new node has read the swarm's settings from the backup.
+
+        Args:
+            advertises_public: behind NAT, the node advertises the address that the user has logged in to by default.
 
         Raises:
             SwarmError: FAILED_PRECONDITION with all problems of the host.
@@ -136,7 +141,7 @@ class Installer:
             host.problems += checks.port_problems(facts, _manager_ports(addresses.control_port), ())
             host.problems += checks.first_mesh_problems(facts, spec)
             host.problems += _firewall_problems(facts, spec)
-            if spec.mesh and not addresses.advertise:
+            if advertises_public and not addresses.advertise:
                 await self._find_nat_address(host)
         elif is_known and facts.node_role != enum_name(NodeRole.MANAGER):
             host.problems.append("it is a worker of a swarm: run `swarmpy swarm leave` there first")
@@ -408,8 +413,12 @@ class Installer:
     async def _wait_until_ready(self, cluster: Client, node_id: str, role: NodeRole) -> None:
         async def is_ready() -> bool:
             node = await cluster.nodes.get(node_id)
+            if node.is_off_mesh and node.mesh_problem:
+                raise precondition(
+                    f"it has joined, but gets no tasks, because it is not on the mesh: {node.mesh_problem}"
+                )
             is_voter = node.manager is not None and node.manager.reachable and not node.manager.learner
-            return node.is_ready and (is_voter or role is NodeRole.WORKER)
+            return node.is_ready and not node.is_off_mesh and (is_voter or role is NodeRole.WORKER)
 
         await self._wait(is_ready, "it has joined, but is not ready: see `journalctl -u swarmpyd` there")
 

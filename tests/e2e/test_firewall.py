@@ -86,7 +86,7 @@ def has_ufw_loaded(site, number):
 def test_ufw_follows_the_swarm_and_spares_other_rules(site):
     first, second, _ = site.servers
     start_web_servers(site, first, (7000, 7002, 7003))
-    output = site.cli("swarm", "init", "--host", first.login, "--mesh", "--firewall")
+    output = site.cli("swarm", "init", "--host", first.login, "--firewall")
     assert "server1: ufw is active, and allows the swarm's ports. It also keeps open: 22/tcp (sshd), 7000/tcp" in output
     swarm_rules = {"allow 2377:2378/tcp comment 'swarmpy'", "allow 4788/udp comment 'swarmpy'"}
     ssh_rule = "allow 22/tcp comment 'kept open for sshd'"

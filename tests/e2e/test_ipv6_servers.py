@@ -75,7 +75,9 @@ async def follow_advice_to_the_mesh(manager: Node, stack: Path) -> None:
     """Create a swarm without the mesh and deploy to it. Every command names the remedy, which then works."""
     assert "swarm update --mesh" in (await manager.client.node.info()).missing["network"]
     await manager.cli("swarm", "leave", "--force")
-    assert "swarm update --mesh" in (await manager.cli("swarm", "init", "--dispatcher-heartbeat=20s")).err
+    assert (
+        "swarm update --mesh" in (await manager.cli("swarm", "init", "--mesh=false", "--dispatcher-heartbeat=20s")).err
+    )
     assert "swarm update --mesh" in (await manager.cli("stack", "deploy", "--detach", "-c", str(stack), "app")).err
     await manager.cli("swarm", "update", "--mesh", stdin=b"y\n", timeout_s=180)
 

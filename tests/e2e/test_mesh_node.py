@@ -8,6 +8,7 @@ import os
 import shutil
 import signal
 import socket
+import subprocess
 
 import pytest
 
@@ -22,6 +23,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("mesh")]
 
 SPEC = ClusterSpec(heartbeat_period_s=20.0, mesh=MeshSpec())
 FIRST_ADDRESS, SECOND_ADDRESS = "10.253.0.1", "10.253.0.2"
+WITHOUT_WG = ("unshare", "--mount", "sh", "-c", 'mount --bind /dev/null "$(command -v wg)" && exec "$@"', "sh")
 
 
 async def wait_for_mesh(cluster: Cluster, after: str) -> None:
@@ -160,3 +162,46 @@ async def test_a_conversion_that_is_canceled_before_any_switch_leaves_nothing() 
             )
         assert_no_trace_of_mesh(manager)
         assert not await cluster.client.operations.list()
+
+
+@pytest.mark.needs("busybox")
+async def test_a_new_swarm_has_the_mesh_and_can_turn_it_off_while_it_has_one_node() -> None:
+    cluster = Cluster(network=Namespaces())
+    try:
+        manager, worker = cluster.new_node(), cluster.new_node()
+        worker.wrap = WITHOUT_WG
+        for node in (manager, worker):
+            node.start()
+        for node in (manager, worker):
+            await node.ready()
+        await manager.cli("swarm", "init", "--dispatcher-heartbeat=20s")
+        created = await manager.client.cluster.join_tokens()
+        assert (await manager.client.node.info()).data_addr == FIRST_ADDRESS
+        assert created.addr == f"{manager.address}:2377"
+        server = ("sh", "-c", "exec busybox httpd -f -p $HOST:$PORT -h /etc")
+        await manager.cli("service", "create", "--quiet", "--process", "--name", "web", "-p", "8080:80", *server)
+
+        for command in (("init",), ("join", "--token", created.tokens.worker, created.addr)):
+            refusal = (await worker.cli("swarm", *command, check=False)).err
+            assert ("apt-get install wireguard-tools" in refusal, "--mesh=false" in refusal) == (True, True)
+        assert len(await manager.client.nodes.list()) == 1
+
+        await manager.cli("swarm", "update", "--mesh=false", stdin=b"y\n", timeout_s=180)
+        assert (await manager.client.node.info()).data_addr == manager.address
+        await until(
+            lambda: asyncio.to_thread(lambda: "10.253." not in run_on_host(manager, "nft", "list", "ruleset")),
+            what="the managers have sent the node's new address",
+        )
+        assert_no_trace_of_mesh(manager)
+        await worker.cli("swarm", "join", "--token", created.tokens.worker, created.addr)
+        fetch = [*worker.location.nsenter, "busybox", "wget", "-qO-", f"http://{worker.address}:8080/passwd"]
+        await until(
+            lambda: asyncio.to_thread(
+                lambda: b"root" in subprocess.run(fetch, capture_output=True, check=False).stdout
+            ),
+            what="the service is reached through the new node",
+        )
+        assert not [issue for issue in await manager.client.cluster.issues() if issue.condition.startswith("mesh_")]
+    finally:
+        await cluster.close()
+        await asyncio.to_thread(cluster.discard)

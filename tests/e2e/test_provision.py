@@ -21,6 +21,8 @@ from tests.support.terminal import TerminalSession
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns", "sshd")]
 
 LAPTOP = 9
+INIT = ("swarm", "init", "--mesh=false", "--host")
+"""The command for the tests that must also run without WireGuard."""
 
 
 class Site:
@@ -79,9 +81,9 @@ def test_host_with_an_old_release_is_refused(site):
 
 def test_servers_become_a_swarm_and_leave_it_again(site):
     first, second, third = site.servers
-    assert "2377-2378/tcp" in site.cli("swarm", "init", "--host", first.login)
+    assert "2377-2378/tcp" in site.cli(*INIT, first.login)
     assert first.logins() == 2  # `ufw limit` blocks the sixth in 30 s
-    assert "already a manager" in site.cli("swarm", "init", "--host", first.login)
+    assert "already a manager" in site.cli(*INIT, first.login)
 
     # An installation that fails halfway is continued, and does not hold up the other hosts.
     write_script(third.programs / "sync", "echo 'sync: Input/output error' >&2; exit 1")
@@ -124,7 +126,7 @@ def test_servers_become_a_swarm_and_leave_it_again(site):
 
 def test_all_problems_are_reported_before_anything_is_changed(site):
     first, second, third = site.servers
-    site.cli("swarm", "init", "--host", first.login)
+    site.cli(*INIT, first.login)
     write_script(second.programs / "date", "echo 1000000000")
     second.run("mkdir /opt/swarmpy && mount -t tmpfs -o size=4k full /opt/swarmpy")
     site.network.cut(1, 3)
@@ -143,7 +145,7 @@ def test_all_problems_are_reported_before_anything_is_changed(site):
     assert (is_blank(third), len(site.nodes())) == (True, 1)
 
     site.network.restore_all()
-    site.cli("--context", "other", "swarm", "init", "--host", third.login)
+    site.cli("--context", "other", *INIT, third.login)
     assert "a node of another swarm" in site.cli("--context", first.address, "node", "add", third.login, status=1)
     assert "is for other hosts" in site.cli("--context", "other", "swarm", "init", "--host", first.login, status=1)
     known_hosts = site.laptop.known_hosts
@@ -153,7 +155,7 @@ def test_all_problems_are_reported_before_anything_is_changed(site):
 
 def test_servers_stay_unchanged_if_their_archive_cannot_be_assembled(site):
     first, second, third = site.servers
-    site.cli("swarm", "init", "--host", first.login)
+    site.cli(*INIT, first.login)
     for server, architecture in ((second, "aarch64"), (third, "armv7l")):
         write_script(server.programs / "uname", f'[ "$1" = -m ] && echo {architecture} || exec /bin/uname "$@"')
     site.archive.unlink()
@@ -199,7 +201,7 @@ def test_logins_and_addresses_that_would_fail_after_installing_are_refused(site)
 def test_sudos_password_is_asked_for_once_and_only_on_a_terminal(site):
     server, password = site.servers[0], " it's $(a) \\n password"
     server.give_guest_sudo(password)
-    init = f"swarm init --host guest@{server.address}"
+    init = f"swarm init --mesh=false --host guest@{server.address}"
     assert "scripts need NOPASSWD" in site.cli(*init.split(), status=1)
     wrong = site.on_terminal(init, "wrong", prompt="password for sudo: ")
     assert (wrong.status, "1 incorrect password attempt" in wrong.output, is_blank(server)) == (1, True, True)
@@ -210,7 +212,7 @@ def test_sudos_password_is_asked_for_once_and_only_on_a_terminal(site):
 
 def test_new_packages_end_up_disabled_despite_a_broken_source_a_failure_and_an_interrupt(site):
     server = site.servers[0]
-    init, enabled = ("swarm", "init", "--host", server.login), server.path("/run/enabled-haproxy")
+    init, enabled = (*INIT, server.login), server.path("/run/enabled-haproxy")
 
     def set_apt(install):
         update = "echo 'E: The repository has no Release file.' >&2; exit 100"
@@ -245,7 +247,7 @@ def test_new_packages_end_up_disabled_despite_a_broken_source_a_failure_and_an_i
 
 def test_a_shared_hostname_is_warned_about_and_a_locked_manager_adds_nothing(site):
     first, second, third = site.servers
-    site.cli("swarm", "init", "--host", first.login, "--autolock")
+    site.cli(*INIT, first.login, "--autolock")
     write_script(second.programs / "uname", f'[ "$1" = -n ] && echo {first.name} || exec /bin/uname "$@"')
     assert f"Warning: another node has its hostname, {first.name}" in site.cli("node", "add", second.login)
 
@@ -261,7 +263,7 @@ def test_a_shared_hostname_is_warned_about_and_a_locked_manager_adds_nothing(sit
 
 def test_the_printed_script_adds_one_node(site):
     first, second, _ = site.servers
-    site.cli("swarm", "init", "--host", first.login)
+    site.cli(*INIT, first.login)
     url = "https://files.example/it's $(here).tar.gz"
     script = site.cli("node", "add", "--print-script", "--archive-url", url).rpartition("The script contains")[0]
     second.path("/run/user-data").write_text(script)
@@ -284,6 +286,11 @@ def test_servers_behind_nat_at_different_sites_become_a_mesh(tmp_path):
     with ExitStack() as stack:
         site = Site(tmp_path, stack, internet.Internet(places))
         first, second, ipv6_only = site.servers
+        output = site.cli("swarm", "init", "--host", first.login)  # the default keeps a cloud's private network
+        assert ("4788/udp" in output, "advertising" in output) == (True, False)
+        assert first.address not in site.cli("swarm", "join-token", "worker")
+        site.cli("swarm", "leave", "--force")
+
         output = site.cli("swarm", "init", "--host", first.login, "--mesh")
         assert f"behind NAT; advertising {first.address}" in output
         assert ("4788/udp" in output, "20000" in output) == (True, False)

@@ -49,7 +49,7 @@ def test_a_swarm_outlives_its_quorum_and_then_all_its_servers(site, tmp_path):
     target, key_file, key = tmp_path / "nfs", tmp_path / "key", new_recovery_key(os.urandom)
     key_file.write_text(key)
     create_repositories(target, key)
-    site.cli("swarm", "init", "--host", first.login, "--firewall")
+    site.cli("swarm", "init", "--host", first.login, "--mesh=false", "--firewall")
     site.cli("node", "add", "--manager", second.login)
     site.cli("service", "create", "--quiet", "--process", "--name", "web", "sleep", "999")
     site.cli("node", "update", "--label-add", "disk=very fast", second.name)

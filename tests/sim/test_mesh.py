@@ -8,11 +8,13 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.alerts.mesh import TURN_STUCK_S
+from swarmpy.manager.alerts.mesh import TURN_STUCK_S, mesh_issues
 from swarmpy.manager.mesh.conversion_loop import GRACE_S
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
+from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.alerts.issues import Condition
+from swarmpy.model import features
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Capability, Node, NodeSpec
 from swarmpy.model.cluster.reboot import RebootStep
@@ -46,6 +48,10 @@ def step_of(world: Shop, name: str) -> RebootStep | None:
 
 async def start(world: Shop, *, force: bool = False, **settings) -> None:
     await world.cluster.call(ADMIN, "ConvertToMesh", mesh=to_proto(MeshSpec(**settings)), force=force)
+
+
+async def decline(world: Shop, user=ADMIN) -> None:
+    await world.cluster.call(user, "UpdateCluster", decline_mesh=True)
 
 
 async def finish(world: Shop, always: Callable[[], object] = lambda: True) -> None:
@@ -196,6 +202,8 @@ async def test_a_mesh_in_use_cannot_be_changed_turned_off_or_overlapped(world: S
     spec = to_proto(replace(stored(world).spec, mesh=None))
     await world.cluster.call(ADMIN, "UpdateCluster", version=stored(world).version, spec=spec)
     assert stored(world).spec.mesh == MeshSpec("10.0.0.0/23")
+    with pytest.raises(SwarmError, match="operation cancel conversion"):
+        await decline(world)
 
     on_mesh_port = EndpointSpec(ports=(PortSpec(target=53, published=4788, transport=Transport.UDP),))
     with pytest.raises(SwarmError, match="port 4788/udp is used by the mesh"):
@@ -265,6 +273,61 @@ async def test_older_nodes_and_cloned_keys_are_kept_off_the_mesh(world: Shop) ->
     clone.mesh.key, clone.mesh.underlay_mtu = key_of("clone"), 1400
     await world.until(lambda: world.cluster.node("clone").is_on_mesh)
     assert world.cluster.workers["w2"].mesh.config.mtu == 1320
+
+
+@scenario
+async def test_plaintext_between_nodes_is_an_issue_from_finalization_until_an_admin_chooses(world: Shop) -> None:
+    async def issues(address: str = "192.0.2.1") -> list[ClusterIssue]:
+        """Return the issues that the swarm would have if a node had this IP address. Simulated nodes have none."""
+        found = []
+
+        def look(tx: Transaction) -> None:
+            node = tx.update(NODES, replace(world.cluster.node("w1"), data_addr=address))
+            found.extend(mesh_issues(tx, world.cluster.clock.now()))
+            tx.update(NODES, replace(node, data_addr="w1"))
+
+        await world.cluster.store.update(look)
+        return found
+
+    await world.change(CLUSTERS, "c", feature_level=features.LAST_LEVEL)
+    assert await issues() == []
+    with pytest.raises(SwarmError, match="upgrade all managers first"):
+        await decline(world)
+    await world.change(CLUSTERS, "c", feature_level=features.LEVEL)
+    assert await issues("127.0.0.2") == []
+    (issue,) = await issues()
+    assert issue.condition == Condition.MESH_MISSING
+    assert f"stops those of {', '.join(sorted((DATABASE, QUORUM)))} while their node switches" in issue.fix
+
+    with pytest.raises(SwarmError) as refused:
+        await decline(world, OPERATOR)
+    assert refused.value.code is Code.PERMISSION_DENIED
+    before = all_tasks(world)
+    await decline(world)
+    await world.cluster.elect_leader()
+    assert (await issues(), all_tasks(world)) == ([], before)
+    await start(world)
+    assert (await issues(), stored(world).mesh_status.is_declined) == ([], False)
+
+
+@scenario
+async def test_the_mesh_is_turned_off_only_with_one_node_and_comes_back_with_a_new_key(world: Shop) -> None:
+    await convert(world)
+    with pytest.raises(SwarmError, match="only while the swarm has one node, and it has 4"):
+        await decline(world)
+    for name in (WEB, DATABASE, QUORUM):
+        await world.cluster.call(ADMIN, "RemoveService", ref=name)
+    for name in set(NODE_NAMES) - {MANAGER}:
+        await remove(world, name)
+    key = world.cluster.node(MANAGER).mesh.public_key
+    await decline(world)
+    assert await world.conditions() == set()
+    await world.cluster.elect_leader()
+    await world.until(lambda: world.cluster.node(MANAGER).data_addr == MANAGER)
+    assert (stored(world).spec.mesh, world.cluster.node(MANAGER).mesh) == (None, None)
+
+    await convert(world)
+    assert world.cluster.node(MANAGER).is_on_mesh and world.cluster.node(MANAGER).mesh.public_key != key
 
 
 @scenario

@@ -8,6 +8,7 @@ import msgspec
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import precondition
+from swarmpy.manager.mesh.requests import declined
 from swarmpy.model.cluster.cluster import ClusterSpec, RootCA
 from swarmpy.model.cluster.node import NodeMesh, NodeSecurity
 from swarmpy.model.networking.mesh import (
@@ -40,6 +41,8 @@ class KeyCalls:
         return response
 
     def UpdateCluster(self, request: Any, context: Any) -> Any:
+        if request.decline_mesh:
+            return pb.UpdateClusterResponse(cluster=to_proto(self._cluster.put(declined(self._cluster.store.view()))))
         if request.version != self._cluster.cluster.version:
             raise out_of_sequence_error("swarm")
         spec = from_proto(request.spec, ClusterSpec)

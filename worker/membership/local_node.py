@@ -97,7 +97,10 @@ class LocalNodeServicer(node_pb2_grpc.LocalNodeServicer):
             AddressOptions(request.advertise_addr, request.listen_addr, request.data_path_addr)
         )
         spec = from_proto(request.spec, ClusterSpec)
-        identity, token = await self._membership.init(spec, Availability(request.availability), addresses)
+        use_mesh = request.use_mesh if request.HasField("use_mesh") else None
+        identity, token = await self._membership.init(
+            spec, Availability(request.availability), addresses, use_mesh=use_mesh
+        )
         return pb.InitResponse(
             node_id=identity.node_id,
             cluster_id=identity.cluster_id,

@@ -14,6 +14,7 @@ from swarmpy.errors import Code, InvalidSpecError, SwarmError, locked, precondit
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.firewall import manager_rule
 from swarmpy.model.cluster.seed import SEED_FILE
+from swarmpy.model.networking.mesh import OPT_OUT, MeshSpec
 from swarmpy.model.states import Availability, NodeRole
 from swarmpy.model.validate import validate_cluster_spec
 from swarmpy.reasons import Reason
@@ -40,7 +41,7 @@ from swarmpy.worker.membership.new_cluster import create_cluster_state, restored
 from swarmpy.worker.membership.recovery import ClusterRecovery
 from swarmpy.worker.membership.role_reconciler import ManagerRoleReconciler
 from swarmpy.worker.network.mesh.controller import MeshController
-from swarmpy.worker.network.mesh.support import mesh_unsupported_reason, with_checked_mesh
+from swarmpy.worker.network.mesh.support import mesh_excluded_reason, mesh_unsupported_reason, with_checked_mesh
 from swarmpy.worker.runtime import node_key
 from swarmpy.worker.session.edge import erase_routes
 from swarmpy.worker.session.role import ManagerRejoinWatcher
@@ -139,14 +140,19 @@ class Membership:
             self.member = None
 
     async def init(
-        self, spec: ClusterSpec, availability: Availability, addresses: AddressOptions
+        self, spec: ClusterSpec, availability: Availability, addresses: AddressOptions, *, use_mesh: bool | None = None
     ) -> tuple[Identity, str]:
         """Create a cluster with this node as its manager. Return the identity and the worker join token.
+
+        Args:
+            use_mesh: see `InitRequest`.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if the node is in a cluster or the manager refuses to run; UNAVAILABLE if
                 the manager does not serve in time. The change is rolled back unless the manager is still starting.
         """
+        if use_mesh and spec.mesh is None and not mesh_excluded_reason(self._node_env.public_addr):
+            spec = msgspec.structs.replace(spec, mesh=MeshSpec())
         problems = validate_cluster_spec(spec)
         if problems:
             raise InvalidSpecError(problems)
@@ -165,6 +171,7 @@ class Membership:
                 listen_addr=str(listen),
                 node_addr=self._node_env.addr,
                 feature_level=self._node_env.feature_level,
+                declines_mesh=use_mesh is False,
             )
             directory = self._node_env.state_dir / "manager"
             directory.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -173,7 +180,7 @@ class Membership:
             self._keys.save(initial.identity)
             await run_to_completion(self._activate(initial.identity, is_first=True))
             if spec.mesh is not None:
-                await self._enter_mesh()
+                await self._enter_mesh(remedy=OPT_OUT)
             return initial.identity, initial.seed.cluster.join_tokens.worker
 
     async def join(
@@ -236,14 +243,14 @@ class Membership:
                 await self._enter_mesh()
             return identity
 
-    async def _enter_mesh(self) -> None:
+    async def _enter_mesh(self, remedy: str = "") -> None:
         """Wait until this newly joined node can use the mesh. If it cannot, leave the cluster again and raise."""
         try:
             await self._mesh.wait_until_ready()
         except SwarmError as error:
             await self._leave(force=True, is_join_aborted=True)
             raise precondition(
-                f"this node cannot join the mesh, so it stays outside the swarm: {error.message}"
+                f"this node cannot join the mesh, so it stays outside the swarm: {error.message}{remedy}"
             ) from error
 
     async def _activate(self, identity: Identity, *, is_first: bool = False) -> None:

@@ -10,11 +10,13 @@ from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, RootCA
 from swarmpy.model.cluster.node import ManagerStatus, Node, NodeDescription, NodeSpec
 from swarmpy.model.cluster.seed import ClusterSeed
+from swarmpy.model.networking.mesh import MeshStatus
 from swarmpy.model.states import Availability, Defaults, NodeRole, NodeState
 from swarmpy.security.identity import Identity
 from swarmpy.security.names import CertificateSubject
 from swarmpy.security.tokens import new_token, root_digest
 from swarmpy.security.unlock_key import new_unlock_key
+from swarmpy.util.addresses import is_ip_address, is_private_address, parse_address
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import RandomBytes, new_id
 
@@ -36,6 +38,15 @@ def _with_new_defaults(spec: ClusterSpec) -> ClusterSpec:
     return spec
 
 
+def _mesh_status(spec: ClusterSpec, advertise_addr: str, feature_level: int, *, is_declined: bool) -> MeshStatus:
+    if feature_level < features.MESH_CHOICE:
+        return MeshStatus()
+    if spec.mesh is None:
+        return MeshStatus(is_declined=is_declined)
+    host = parse_address(advertise_addr, "the advertised address").host
+    return MeshStatus(is_on_private_network=is_ip_address(host) and is_private_address(host))
+
+
 def create_cluster_state(
     *,
     clock: Clock,
@@ -47,6 +58,7 @@ def create_cluster_state(
     listen_addr: str,
     node_addr: str,
     feature_level: int = features.LEVEL,
+    declines_mesh: bool = False,
 ) -> NewClusterState:
     """Generate a new cluster's root CA, join tokens and first manager identity, without storing anything."""
     # Imported lazily: it takes 12 MB that a running node does not need.
@@ -67,6 +79,7 @@ def create_cluster_state(
         join_tokens=JoinTokens(worker=new_token(digest, random_bytes), manager=new_token(digest, random_bytes)),
         feature_level=feature_level,
         unlock_key=new_unlock_key(random_bytes) if spec.autolock else "",
+        mesh_status=_mesh_status(spec, advertise_addr, feature_level, is_declined=declines_mesh),
     )
     node = Node(
         id=name.node_id,

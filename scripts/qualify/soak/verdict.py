@@ -37,8 +37,8 @@ _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_UNVERIFIED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.CONTROL_LOOP_FAILED: control_loops.RECOVERY_S,
 }
-_LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE})
-"""Conditions that describe the test machine, and that no repair ends."""
+_LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE, Condition.MESH_MISSING})
+"""Conditions that describe the test machine or its set-up, and that no repair ends."""
 ALARMS: Final = frozenset(
     {Condition.PROGRAM_UNUSABLE, Condition.NODE_CLONED, Condition.STATE_OUTDATED, Condition.PACKET_LOSS}
 )

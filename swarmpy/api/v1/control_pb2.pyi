@@ -210,6 +210,7 @@ class UpdateClusterRequest(_message.Message):
     ACCEPT_OLDER_STATE_FIELD_NUMBER: _builtins.int
     END_DRILL_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
+    DECLINE_MESH_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     version: _builtins.int
     """the cluster version that was read; a mismatch fails with OUT_OF_SEQUENCE"""
@@ -219,6 +220,8 @@ class UpdateClusterRequest(_message.Message):
     """let a restored copy run its schedules and reach the outside; `version` and `spec` are ignored"""
     force: _builtins.bool
     """with `accept_older_state`: even if some nodes' data could not be compared"""
+    decline_mesh: _builtins.bool
+    """do without the mesh, and turn it off if it is on; `version` and `spec` are ignored"""
     @_builtins.property
     def spec(self) -> _types_pb2.ClusterSpec: ...
     def __init__(
@@ -230,10 +233,11 @@ class UpdateClusterRequest(_message.Message):
         accept_older_state: _builtins.bool = ...,
         end_drill: _builtins.bool = ...,
         force: _builtins.bool = ...,
+        decline_mesh: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "end_drill", b"end_drill", "force", b"force", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "decline_mesh", b"decline_mesh", "end_drill", b"end_drill", "force", b"force", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

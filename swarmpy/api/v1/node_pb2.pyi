@@ -187,12 +187,17 @@ class InitRequest(_message.Message):
     DATA_PATH_ADDR_FIELD_NUMBER: _builtins.int
     AVAILABILITY_FIELD_NUMBER: _builtins.int
     SPEC_FIELD_NUMBER: _builtins.int
+    USE_MESH_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     advertise_addr: _builtins.str
     """host or host:port; empty: the node's address and port 2377"""
     listen_addr: _builtins.str
     data_path_addr: _builtins.str
     availability: _types_pb2.Availability.ValueType
+    use_mesh: _builtins.bool
+    """If `spec` has no mesh. True: add one if the node runs as root on a real address. False: the admin declines it.
+    Unset: create none, and leave the choice open.
+    """
     @_builtins.property
     def spec(self) -> _types_pb2.ClusterSpec: ...
     def __init__(
@@ -204,12 +209,15 @@ class InitRequest(_message.Message):
         data_path_addr: _builtins.str = ...,
         availability: _types_pb2.Availability.ValueType = ...,
         spec: _types_pb2.ClusterSpec | None = ...,
+        use_mesh: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_use_mesh", b"_use_mesh", "spec", b"spec", "use_mesh", b"use_mesh"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["advertise_addr", b"advertise_addr", "availability", b"availability", "data_path_addr", b"data_path_addr", "listen_addr", b"listen_addr", "request_id", b"request_id", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_use_mesh", b"_use_mesh", "advertise_addr", b"advertise_addr", "availability", b"availability", "data_path_addr", b"data_path_addr", "listen_addr", b"listen_addr", "request_id", b"request_id", "spec", b"spec", "use_mesh", b"use_mesh"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    def WhichOneof(self, oneof_group: _Never) -> None: ...
+    _WhichOneofReturnType__use_mesh: _TypeAlias = _typing.Literal["use_mesh"]  # noqa: Y015
+    _WhichOneofArgType__use_mesh: _TypeAlias = _typing.Literal["_use_mesh", b"_use_mesh"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__use_mesh) -> _WhichOneofReturnType__use_mesh | None: ...
 
 Global___InitRequest: _TypeAlias = InitRequest  # noqa: Y015
 

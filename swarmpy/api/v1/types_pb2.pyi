@@ -4254,6 +4254,9 @@ class MeshStatus(_message.Message):
     IS_FORCED_FIELD_NUMBER: _builtins.int
     STARTED_AT_FIELD_NUMBER: _builtins.int
     IS_CANCELED_FIELD_NUMBER: _builtins.int
+    IS_DECLINED_FIELD_NUMBER: _builtins.int
+    RETIRED_KEY_FIELD_NUMBER: _builtins.int
+    IS_ON_PRIVATE_NETWORK_FIELD_NUMBER: _builtins.int
     phase: _builtins.str
     """empty: active"""
     last_address: _builtins.str
@@ -4261,6 +4264,9 @@ class MeshStatus(_message.Message):
     started_at: _builtins.float
     """Unix time"""
     is_canceled: _builtins.bool
+    is_declined: _builtins.bool
+    retired_key: _builtins.str
+    is_on_private_network: _builtins.bool
     @_builtins.property
     def problems(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -4272,10 +4278,13 @@ class MeshStatus(_message.Message):
         is_forced: _builtins.bool = ...,
         started_at: _builtins.float = ...,
         is_canceled: _builtins.bool = ...,
+        is_declined: _builtins.bool = ...,
+        retired_key: _builtins.str = ...,
+        is_on_private_network: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_canceled", b"is_canceled", "is_forced", b"is_forced", "last_address", b"last_address", "phase", b"phase", "problems", b"problems", "started_at", b"started_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_canceled", b"is_canceled", "is_declined", b"is_declined", "is_forced", b"is_forced", "is_on_private_network", b"is_on_private_network", "last_address", b"last_address", "phase", b"phase", "problems", b"problems", "retired_key", b"retired_key", "started_at", b"started_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -38,15 +38,17 @@ class FirstHost:
         self.context = _find_context(session, self.login)
         self._host: ExaminedHost | None = None
 
-    def prepare(self, spec: ClusterSpec) -> ExaminedHost:
+    def prepare(self, spec: ClusterSpec, *, advertises_public: bool) -> ExaminedHost:
         """Install and start swarmpy on the host for a swarm with these settings, unless it is already a manager.
 
-        This method may be called more than once.
+        This method may be called more than once. See `Installer.prepare_first` for `advertises_public`.
         """
         import asyncio
 
         self._host = self._host or asyncio.run(self._installer.examine_first(self.login, self._addresses))
-        asyncio.run(self._installer.prepare_first(self._host, self._addresses, spec))
+        asyncio.run(
+            self._installer.prepare_first(self._host, self._addresses, spec, advertises_public=advertises_public)
+        )
         return self._host
 
     def connect(self) -> Client:

@@ -41,6 +41,7 @@ from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError
 from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
 from swarmpy.util.units import parse_lifetime_s
 
@@ -141,7 +142,7 @@ def init(session: Session, /, archives: Sequence[Path], **values: Any) -> None:
         force_new_cluster(session, flags)
         return
     session.require_one_host("`swarmpy swarm init`")
-    initialized, first_key = _create_swarm(session, _apply_settings(ClusterSpec(), flags), _address_options(flags))
+    initialized, first_key = _create_swarm(session, _apply_settings(ClusterSpec(), flags), _init_options(flags))
     session.echo(f"Swarm initialized: current node ({initialized.node_id}) is now a manager.\n")
     session.echo(_join_instructions(session.program_name, NodeRole.WORKER, initialized.worker_token, initialized.addr))
     session.echo(
@@ -166,12 +167,12 @@ def _confirm_firewalls(session: Session, flags: FlagValues, connect: Callable[[]
 
 
 def _create_swarm(
-    session: Session, spec: ClusterSpec, addresses: Mapping[str, Any], connect: Callable[[], Client] | None = None
+    session: Session, spec: ClusterSpec, options: Mapping[str, Any], connect: Callable[[], Client] | None = None
 ) -> tuple[Initialised, str]:
     """Return the new swarm, and its unlock key if it has one."""
 
     async def work(client: Client) -> tuple[Initialised, str]:
-        initialized = await client.node.init(spec, **addresses)
+        initialized = await client.node.init(spec, **options)
         await _warn_if_mesh_is_needed(session, client)
         return initialized, (await client.cluster.unlock_keys()).unlock_key if spec.autolock else ""
 
@@ -191,12 +192,14 @@ def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path])
     from swarmpy.client.contexts import ContextStore
     from swarmpy.model.validate.cluster import validate_cluster_spec
 
-    spec, addresses = _apply_settings(ClusterSpec(), flags), _address_options(flags)
+    options = _init_options(flags)
+    # The installed node runs as root, so its host is checked and prepared for the mesh.
+    spec = _apply_settings(ClusterSpec(mesh=MeshSpec() if options["use_mesh"] else None), flags)
     if problems := validate_cluster_spec(spec):
         raise InvalidSpecError(problems)
     with open_installer(session, archives) as installer:
         host = FirstHost(session, flags, installer, "advertise-addr", "listen-addr", "data-path-addr")
-        context, examined = host.context, host.prepare(spec)
+        context, examined = host.context, host.prepare(spec, advertises_public=flags.enabled("mesh"))
         if examined.facts.node_id:
             session.echo(f"{host.login} is already a manager; neither it nor its swarm's settings were changed.")
             store = ContextStore(session.environ)
@@ -204,8 +207,8 @@ def _init_on_host(session: Session, flags: FlagValues, archives: Sequence[Path])
             store.use(context.name)
             _confirm_firewalls(session, flags, host.connect)
         else:
-            addresses["advertise_addr"] = addresses["advertise_addr"] or examined.nat_address
-            initialized, first_key = _create_swarm(session, spec, addresses, host.connect)
+            options["advertise_addr"] = options["advertise_addr"] or examined.nat_address
+            initialized, first_key = _create_swarm(session, spec, options, host.connect)
             session.echo(f"Swarm initialized: {host.login} ({initialized.node_id}) is now a manager.")
             if first_key:
                 show_unlock_key(session, first_key)
@@ -309,7 +312,8 @@ def update(
     """Update the swarm's settings.
 
     --mesh converts the swarm node by node. It lists the tasks that will be replaced, and asks first. The managers run
-    the conversion, so it continues if this command is interrupted.
+    the conversion, so it continues if this command is interrupted. --mesh=false declines the conversion, or turns
+    off the mesh of a swarm with one node.
     """
     flags, mesh_names = FlagValues(values, UPDATE_FLAGS), tuple(flag.name for flag in MESH_FLAGS)
     if end_drill:
@@ -389,6 +393,10 @@ def _heartbeat_s(flags: FlagValues) -> float | None:
     if period_s == 0:
         raise usage_error('invalid argument "0" for "--dispatcher-heartbeat": must be above 0')
     return period_s
+
+
+def _init_options(flags: FlagValues) -> dict[str, Any]:
+    return {**_address_options(flags), "use_mesh": flags.optional_bool("mesh") is not False}
 
 
 def _address_options(flags: FlagValues) -> dict[str, Any]:

@@ -15,36 +15,40 @@ from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
 from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.util.clock import SystemClock
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
 
+_LEAVE_TIMEOUT_S: Final = 120.0
 MESH_FLAGS: Final = (
-    Flag("mesh", "", "Send all application traffic between nodes through WireGuard; cannot be turned off"),
+    Flag(
+        "mesh", "", "Encrypt all traffic between nodes with WireGuard, as a new swarm does; opt out with --mesh=false"
+    ),
     Flag("mesh-port", "PORT", f"UDP port of the mesh on every node (default: {DEFAULT_MESH_PORT})"),
     Flag("mesh-range", "SUBNET", "Range of the nodes' mesh addresses (default: 10.253.0.0/20, if it is free)"),
 )
 
 
 def requested_mesh(flags: FlagValues, current: MeshSpec | None = None) -> MeshSpec | None:
-    """Return the mesh settings from the flags, or None without --mesh. Omitted settings are taken from `current`."""
-    if not flags.enabled("mesh"):
-        if flags.any("mesh-port", "mesh-range"):
-            raise usage_error("--mesh-port and --mesh-range need --mesh")
+    """Return the mesh settings from the flags, or None if they request none. Omitted ones come from `current`."""
+    has_settings = flags.any("mesh-port", "mesh-range")
+    if has_settings and flags.optional_bool("mesh") is False:
+        raise usage_error("--mesh-port and --mesh-range cannot be combined with --mesh=false")
+    if not has_settings and not flags.enabled("mesh"):
         return None
     base, port = current or MeshSpec(), flags.number("mesh-port")
     return MeshSpec(flags.text("mesh-range") or base.address_range, base.port if port is None else port)
 
 
 def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, force: bool) -> int:
-    """Convert the swarm to the mesh, or follow a conversion in progress. Return the exit status."""
+    """Convert the swarm to the mesh, follow a conversion in progress, or do without it. Return the exit status."""
+    if not flags.any("mesh"):
+        raise usage_error("--mesh-port and --mesh-range need --mesh")
     cluster = session.run(lambda client: client.cluster.get()).cluster
     spec = requested_mesh(flags, cluster.spec.mesh)
     if spec is None:
-        if cluster.spec.mesh is not None:
-            raise precondition("the mesh cannot be turned off: to do without it, create a new swarm")
-        session.echo("The swarm has no mesh.")
-        return 0
+        return _decline(session, cluster, asks=asks, detach=detach)
     impact = session.run(lambda client: client.cluster.check_mesh(spec, force=force))
     is_new = cluster.spec.mesh is None
     if not is_new and cluster.mesh_status.phase is MeshPhase.ACTIVE:
@@ -63,6 +67,29 @@ def convert(session: Session, flags: FlagValues, *, asks: bool, detach: bool, fo
     return 0
 
 
+def _decline(session: Session, cluster: Cluster, *, asks: bool, detach: bool) -> int:
+    """Record the choice to do without the mesh, and turn it off if it is on. Return the exit status."""
+    # The managers refuse to turn off the mesh of several nodes, so there is nothing to ask then.
+    turns_off = cluster.spec.mesh is not None and len(session.run(lambda client: client.nodes.list())) == 1
+    effect = "The node will leave the mesh. Its tasks that have ports or routes will stop, and be replaced."
+    if turns_off and not confirm(session, effect, yes=not asks):
+        session.echo("Nothing was changed.")
+        return 1
+    session.run(lambda client: client.cluster.decline_mesh())
+    if turns_off and not detach:
+        session.run(lambda client: _wait_until_off(session, client))
+    session.echo("The swarm does without the mesh: application traffic between its nodes is not encrypted.")
+    return 0
+
+
+async def _wait_until_off(session: Session, client: Client) -> None:
+    follower, clock = ProgressFollower(session), SystemClock()
+    deadline_s = clock.monotonic() + _LEAVE_TIMEOUT_S
+    while any(node.mesh or node.uses_mesh_device for node in await follower.poll(client.nodes.list)):
+        if clock.monotonic() > deadline_s:
+            raise precondition("the mesh is turned off, but the node still uses it: see `swarmpy info` there")
+
+
 def _is_between_turns(operation: Operation) -> bool:
     """Return whether the conversion to the mesh is blocked from starting on its next node.
 
@@ -72,7 +99,7 @@ def _is_between_turns(operation: Operation) -> bool:
 
 
 def _preview(impact: MeshImpact) -> Iterator[str]:
-    yield f"Nodes will get mesh addresses in {impact.spec.address_range}. This cannot be undone."
+    yield f"Nodes will get mesh addresses in {impact.spec.address_range}. With several nodes, this cannot be undone."
     yield f"First, every pair of nodes is tested: {impact.spec.port}/udp must be open between them."
     yield "Then one node at a time switches to the mesh, and its tasks are replaced:"
     for node in impact.nodes:

@@ -69,7 +69,7 @@ def restore(session: Session, /, url: str, archives: Sequence[Path], **values: A
 def _restore_state(session: Session, destination: RestoreDestination, url: str, flags: FlagValues, at: float) -> bool:
     """Restore the state, and return whether its backup target could be reopened."""
     from swarmpy.backup.snapshot.reader import SnapshotFile
-    from swarmpy.model.cluster.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import Cluster
 
     credentials = read_credentials(url, flags, session.environ)
     check_credentials(url, credentials)
@@ -81,10 +81,10 @@ def _restore_state(session: Session, destination: RestoreDestination, url: str, 
     access = TargetAccess(url=url, credentials=credentials, recovery_key=key)
     # Only a node can read the backup target, so install the node with default settings first. It is prepared again
     # below, once the swarm's real settings are known.
-    destination.prepare(ClusterSpec())
+    destination.prepare(Cluster(id=""))
     chunks = destination.run(lambda client: client.node_backups.fetch_state(access, at, flags.text("backup") or ""))
     with SnapshotFile(Path("the backup"), b"".join(chunks)) as snapshot:
-        destination.prepare(snapshot.header.cluster.spec)
+        destination.prepare(snapshot.header.cluster)
 
     async def work(client: Client) -> bool:
         restored = await destination.restore(client, lambda: chunks)

@@ -17,7 +17,7 @@ from swarmpy.errors import precondition
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.results import Recovered
-    from swarmpy.model.cluster.cluster import ClusterSpec
+    from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
     from swarmpy.provision.installer import Installer
 
 T = TypeVar("T")
@@ -44,8 +44,8 @@ class RestoreDestination:
         self.is_drill, self.command_prefix = is_drill, session.command_prefix
         self._advertise_addr = flags.text("advertise-addr") or ""
 
-    def prepare(self, spec: ClusterSpec) -> None:
-        """Make the node ready for a swarm with these settings. May be called again with other settings."""
+    def prepare(self, cluster: Cluster) -> None:
+        """Make the node ready for this swarm. May be called again with another."""
 
     def run(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
         return self._session.run(work)
@@ -93,8 +93,10 @@ class _NewHost(RestoreDestination):
         if is_drill:
             self.command_prefix = session.with_options(context=self._host.context.name).command_prefix
 
-    def prepare(self, spec: ClusterSpec) -> None:
-        host = self._host.prepare(spec)
+    def prepare(self, cluster: Cluster) -> None:
+        spec = cluster.spec
+        is_public = spec.mesh is not None and not cluster.mesh_status.is_on_private_network
+        host = self._host.prepare(spec, advertises_public=is_public)
         if host.facts.node_id:
             raise precondition(
                 f"{host.login} is a manager already, so nothing was restored: name an empty server. To connect to "

@@ -87,7 +87,7 @@ def restore(session: Session, /, file: Path, archives: Sequence[Path], **values:
     """
     flags = FlagValues(values, DESTINATION_FLAGS)
     with open_destination(session, flags, archives, "`swarmpy swarm snapshot restore`") as destination:
-        destination.prepare(_verify(file).header.cluster.spec)
+        destination.prepare(_verify(file).header.cluster)
         destination.run(lambda client: destination.restore(client, lambda: _read_chunks(file)))
         return destination.check_images()
 

@@ -47,6 +47,7 @@ async def init(call: ApiCall) -> web.Response:
     try:
         result = await call.client.node.init(
             spec,
+            use_mesh=None,  # Docker has no such flag, and its users have opened only Docker's ports
             advertise_addr=body.get_str("AdvertiseAddr"),
             listen_addr=_listen_addr(body.get_str("ListenAddr")),
             data_path_addr=body.get_str("DataPathAddr"),

@@ -74,6 +74,7 @@ class Condition(enum.StrEnum):
     REBOOT_STUCK = "reboot_stuck"
     OPERATION_WAITING = "operation_waiting"
     MESH_FAILED = "mesh_failed"
+    MESH_MISSING = "mesh_missing"
     MESH_IN_USERSPACE = "mesh_in_userspace"
     MESH_CONVERSION_STUCK = "mesh_conversion_stuck"
     BACKUP_FAILED = "backup_failed"

@@ -350,7 +350,8 @@ class EndpointsUpdate(Model, frozen=True):
     releases, which would treat them as ordinary ones, ignore them. So are `unhealthy_backends`, which are also listed
     as removed for those releases: removals apply first.
 
-    In a swarm with a mesh, `mesh` is set in every update.
+    In a swarm with a mesh, `mesh` is set in every update. After the mesh was turned off, complete updates have
+    `MeshStatus.retired_key` as `retired_mesh_key`.
     """
 
     revision: int
@@ -371,6 +372,7 @@ class EndpointsUpdate(Model, frozen=True):
     removed_host_ports: tuple[str, ...] = ()
     mesh: MeshConfig | None = None
     unhealthy_backends: tuple[Backend, ...] = ()
+    retired_mesh_key: str = ""
 
     @property
     def all_backends(self) -> tuple[Backend, ...]:

@@ -21,6 +21,8 @@ MAX_UNDERLAY_MTU: Final = 1500
 """Jumbo frames are not used: a link's MTU says nothing about the path to another site."""
 MAX_ENDPOINTS: Final = 8
 """How many endpoint candidates a node may report."""
+OPT_OUT: Final = "; or, for unencrypted traffic between nodes, create the swarm with --mesh=false"
+"""The end of each message about a first node that cannot run the mesh."""
 
 
 class MeshSpec(Model, frozen=True):
@@ -48,7 +50,7 @@ class MeshPhase(enum.StrEnum):
 
 
 class MeshStatus(Model, frozen=True):
-    """The state of a cluster's mesh. The API starts a conversion, and the leader's mesh loops write the rest.
+    """The state of a cluster's mesh. The API starts a conversion or declines one; the mesh loops write the rest.
 
     Attributes:
         problems: what keeps the conversion in PREPARING, each with its fix.
@@ -56,6 +58,10 @@ class MeshStatus(Model, frozen=True):
         is_forced: the conversion stops a replica with its own data even while other replicas of its service are down.
         started_at: the Unix time at which it was requested, began to switch nodes, or was resumed.
         is_canceled: no more nodes switch until it is resumed. If none has switched, the mesh is removed.
+        is_declined: an admin has chosen to do without the mesh (feature level 13, like the next two).
+        retired_key: the public key of the swarm's only node when the mesh was turned off. That node leaves the mesh.
+        is_on_private_network: the swarm was created with a private advertised address, so a manager that is restored
+            behind NAT does not advertise its public one.
     """
 
     phase: MeshPhase = MeshPhase.ACTIVE
@@ -64,6 +70,9 @@ class MeshStatus(Model, frozen=True):
     is_forced: bool = False
     started_at: float = 0.0
     is_canceled: bool = False
+    is_declined: bool = False
+    retired_key: str = ""
+    is_on_private_network: bool = False
 
 
 class MeshDriver(enum.StrEnum):

@@ -34,7 +34,10 @@ class MeshDevice:
 
     def apply(self, update: EndpointsUpdate) -> None:
         if update.mesh is None:
-            if update.complete and self.data_addr == self._name:
+            if update.retired_mesh_key == self.key:
+                self.key = key_of(self.key)
+                self.config, self.peers = None, {}
+            elif update.complete and self.data_addr == self._name:
                 self.config, self.peers = None, {}
             return
         self.config = update.mesh
@@ -46,3 +49,5 @@ class MeshDevice:
         own = self.peers.get(self._name)
         if own is not None and own.is_active and not self.problem:
             self.data_addr = own.address
+        elif self.config is None:
+            self.data_addr = self._name

@@ -33,7 +33,7 @@ def networking_unsupported_reason(data_address: str = "") -> str:
     if ":" in data_address:
         return (
             f"this node cannot attach tasks to networks: its data address, {data_address}, is not IPv4; on a server "
-            "with only IPv6, use the mesh (`swarmpy swarm init --mesh`, or `swarmpy swarm update --mesh` in an "
+            "with only IPv6, use the mesh (`swarmpy swarm init`, or `swarmpy swarm update --mesh` in an "
             "existing swarm), and otherwise start swarmpyd with an IPv4 --data-addr"
         )
     return ""

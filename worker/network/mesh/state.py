@@ -46,10 +46,12 @@ class MeshState(Model, frozen=True):
         """Return the state after an update from the managers.
 
         A node stays on the mesh even if the managers report no mesh, as they do after an older snapshot is restored.
-        Otherwise its traffic would become plaintext unnoticed.
+        Otherwise its traffic would become plaintext unnoticed. It leaves only if they name its key as retired. Leaving
+        erases that key, so a snapshot from before a later conversion cannot name the next one.
         """
         if update.complete and update.mesh is None:
-            return self if self.data_address else MeshState(self.node_id)
+            is_retired = self.own is not None and self.own.public_key == update.retired_mesh_key
+            return self if self.data_address and not is_retired else MeshState(self.node_id)
         if not (update.nodes or update.removed_nodes or update.mesh):
             return self
         replaced = {*update.removed_nodes, *(row.node_id for row in update.nodes)}

@@ -13,7 +13,7 @@ from swarmpy.daemon import wireguard_go
 from swarmpy.daemon.programs import which
 from swarmpy.errors import precondition
 from swarmpy.model.cluster.cluster import ClusterSpec
-from swarmpy.model.networking.mesh import MeshDriver
+from swarmpy.model.networking.mesh import OPT_OUT, MeshDriver
 from swarmpy.model.validate.mesh import with_initial_mesh_range
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.host import NodeEnvironment
@@ -25,8 +25,8 @@ NO_WG: Final = "the mesh needs the program `wg`: run `apt-get install wireguard-
 NO_DRIVER: Final = "the kernel has no WireGuard module: run `apt-get install wireguard-go`, or use a kernel that has it"
 
 
-def mesh_unsupported_reason(public_addr: str) -> str:
-    """Return why this machine cannot take part in any mesh, or "" if it can.
+def mesh_excluded_reason(public_addr: str) -> str:
+    """Return why swarmpyd, as it was started, rules out a mesh. If this returns "", a new swarm has one by default.
 
     Args:
         public_addr: swarmpyd's `--data-addr`.
@@ -35,6 +35,13 @@ def mesh_unsupported_reason(public_addr: str) -> str:
         return "the mesh needs root: run swarmpyd as root"
     if ip_address(public_addr).is_loopback:
         return f"the mesh cannot use the loopback address {public_addr}: start swarmpyd with another --addr"
+    return ""
+
+
+def mesh_unsupported_reason(public_addr: str) -> str:
+    """Return why this machine cannot take part in any mesh, or "" if it can."""
+    if reason := mesh_excluded_reason(public_addr):
+        return reason
     if not which("wg", os.environ):
         return NO_WG
     return "" if available_driver() is MeshDriver.KERNEL else userspace_unsupported_reason()
@@ -63,7 +70,7 @@ def with_checked_mesh(spec: ClusterSpec, node_env: NodeEnvironment) -> ClusterSp
     if spec.mesh is None:
         return spec
     if problem := mesh_unsupported_reason(node_env.public_addr) or port_problem(spec.mesh.port):
-        raise precondition(problem)
+        raise precondition(problem + OPT_OUT)
     return with_initial_mesh_range(spec, (*routes.routed_subnets(COMMON_PREFIX), node_env.addr, node_env.public_addr))
 
 

@@ -9,6 +9,7 @@ ONLY_LISTED = {
     Condition.BACKUP_MISSING,
     Condition.CONTROL_LOOP_AWAITED,
     Condition.MESH_IN_USERSPACE,
+    Condition.MESH_MISSING,
     Condition.NODE_REJOINED,
     Condition.PORT_CLOSED,
     Condition.PORT_UNSERVED,

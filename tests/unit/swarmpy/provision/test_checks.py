@@ -147,6 +147,13 @@ def test_a_host_without_the_managers_address_family_is_not_sent_to_the_firewall(
     assert problem.startswith("it has no IPv4 route to the manager at 203.0.113.1:2377")
 
 
+@pytest.mark.parametrize(("subnet", "is_explained"), [("172.31.0.0/20", False), ("10.1.0.0/24", True)])
+def test_a_host_at_another_site_is_told_of_the_managers_private_address(subnet, is_explained):
+    facts = replace(DEBIAN, peer_address="172.31.0.1", route_address="10.1.0.2", local_subnets=subnet, probes="blocked")
+    *_, last = checks.port_problems(facts, (), [Address("172.31.0.1", 2377)])
+    assert ("reconnect --advertise-addr" in last) == is_explained
+
+
 def test_a_kernel_without_the_memory_cgroup_gets_its_boot_option():
     assert not list(checks.kernel_warnings(DEBIAN))
     assert "cgroup_enable=memory" in next(checks.kernel_warnings(replace(DEBIAN, has_memory_cgroup=False)))

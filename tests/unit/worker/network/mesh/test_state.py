@@ -44,6 +44,12 @@ def test_a_node_on_the_mesh_never_falls_back_to_plaintext() -> None:
     assert state.updated(EndpointsUpdate(2, removed_nodes=("n1",))).data_address == "10.253.0.1"
 
 
+def test_a_node_leaves_the_mesh_only_if_its_own_key_is_retired() -> None:
+    state = state_of(row(1))
+    assert state.updated(EndpointsUpdate(2, complete=True, retired_mesh_key="an earlier key")) == state
+    assert state.updated(EndpointsUpdate(2, complete=True, retired_mesh_key="key1")) == MeshState("n1")
+
+
 def test_a_mesh_that_is_not_used_yet_can_disappear() -> None:
     assert state_of(row(1, is_active=False)).updated(EndpointsUpdate(2, complete=True)) == MeshState("n1")
 
