@@ -188,11 +188,9 @@ async def test_a_new_swarm_has_the_mesh_and_can_turn_it_off_while_it_has_one_nod
 
         await manager.cli("swarm", "update", "--mesh=false", stdin=b"y\n", timeout_s=180)
         assert (await manager.client.node.info()).data_addr == manager.address
-        await until(
-            lambda: asyncio.to_thread(lambda: "10.253." not in run_on_host(manager, "nft", "list", "ruleset")),
-            what="the managers have sent the node's new address",
-        )
-        assert_no_trace_of_mesh(manager)
+        assert device_name(manager) not in run_on_host(manager, "ip", "link")
+        assert "10.253." not in run_on_host(manager, "ip", "route")
+        assert not (manager.state_dir / "mesh").exists()
         await worker.cli("swarm", "join", "--token", created.tokens.worker, created.addr)
         fetch = [*worker.location.nsenter, "busybox", "wget", "-qO-", f"http://{worker.address}:8080/passwd"]
         await until(

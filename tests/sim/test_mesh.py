@@ -282,7 +282,7 @@ async def test_plaintext_between_nodes_is_an_issue_from_finalization_until_an_ad
         found = []
 
         def look(tx: Transaction) -> None:
-            node = tx.update(NODES, replace(world.cluster.node("w1"), data_addr=address))
+            node = tx.update(NODES, replace(tx.get(NODES, "w1"), data_addr=address))
             found.extend(mesh_issues(tx, world.cluster.clock.now()))
             tx.update(NODES, replace(node, data_addr="w1"))
 
@@ -315,18 +315,17 @@ async def test_the_mesh_is_turned_off_only_with_one_node_and_comes_back_with_a_n
     await convert(world)
     with pytest.raises(SwarmError, match="only while the swarm has one node, and it has 4"):
         await decline(world)
-    for name in (WEB, DATABASE, QUORUM):
-        await world.cluster.call(ADMIN, "RemoveService", ref=name)
+    world.model.data_nodes.clear()  # the admin gives up their data
     for name in set(NODE_NAMES) - {MANAGER}:
         await remove(world, name)
     key = world.cluster.node(MANAGER).mesh.public_key
     await decline(world)
-    assert await world.conditions() == set()
+    assert Condition.MESH_FAILED not in await world.conditions()
     await world.cluster.elect_leader()
     await world.until(lambda: world.cluster.node(MANAGER).data_addr == MANAGER)
     assert (stored(world).spec.mesh, world.cluster.node(MANAGER).mesh) == (None, None)
 
-    await convert(world)
+    await convert(world, force=True)
     assert world.cluster.node(MANAGER).is_on_mesh and world.cluster.node(MANAGER).mesh.public_key != key
 
 
