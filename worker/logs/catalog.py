@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 
 from swarmpy.model.logs.search import LoggedTask, LogSelector
 from swarmpy.model.spec.service_spec import STACK_LABEL
@@ -26,8 +26,14 @@ class LogCatalog:
 
     async def keep(self, task: Assignment, status: TaskStatus) -> None:
         """Move a stopped service task's log to the archive, before its directory is deleted."""
-        others = (_ending(*entry) for entry in self._tasks().values() if entry[1].state.is_stopped)
-        await self._archive.keep(self.store.directory(task.id), _ending(task, status), others)
+        await self._archive.keep(self.store.directory(task.id), _ending(task, status), self._endings())
+
+    def _endings(self) -> Iterator[TaskEnding]:
+        # This lists the tasks only when it is iterated. All tasks of a removed job wait for the archive at once, and a
+        # list for each of them would take quadratic memory.
+        for task, status in self._tasks().values():
+            if status.state.is_stopped:
+                yield _ending(task, status)
 
     async def select(self, selector: LogSelector, node_id: str) -> list[SearchedLog]:
         """Return the selected logs. `node_id` is this node's."""
