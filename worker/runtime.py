@@ -51,6 +51,7 @@ from swarmpy.worker.host_faults.disk import NodeDisks, probes_for
 from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.host_faults.table import node_programs
 from swarmpy.worker.logs.catalog import LogCatalog
+from swarmpy.worker.logs.fifos import FifoPlacement
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine import hostname, routes
@@ -131,7 +132,8 @@ class TaskRuntime:
         self.hostname = hostname.NodeHostname(node_env)
         self.rebooter = MachineRebooter(node_env)
         self.processes = ForkServerClient()
-        self.logs = LogStore(node_env.state_dir / "tasks", clock, None, LogDrivers(clock, rng), self.processes)
+        self._task_host = TaskHostConnection(self._connect_task_host, clock, rng)
+        self.logs = self._make_log_store()
         self.cgroups = _make_cgroups(node_env, clock)
         self._containerd = read_containerd_instance(node_env.state_dir)
         self._node_file = read_node_file(node_env.state_dir)
@@ -151,7 +153,6 @@ class TaskRuntime:
         self.connection = ManagerConnection(channel, clock)
         payloads = SecretAndConfigDataStore(node_env.state_dir / PAYLOADS, in_memory=os.geteuid() == 0)
         self._files = TaskSecretAndConfigFiles(payloads, manager_fetcher(self.connection), self.facts)
-        self._task_host = TaskHostConnection(self._connect_task_host, clock, rng)
         self.containers: ContainerSubsystem | None = None
         self.ports = self._make_port_pool()
         records = ContainerRecordStore(node_env.state_dir / "worker" / "containers")
@@ -168,6 +169,13 @@ class TaskRuntime:
     def _resources(self) -> Mapping[str, int | tuple[str, ...]]:
         """The generic resources that services can reserve here: a count or a list of names for each kind."""
         return self._node_file.resources or read_docker_resources(DOCKER_CONFIG_DIR)
+
+    def _make_log_store(self) -> LogStore:
+        state_dir, drivers = self._node_env.state_dir, LogDrivers(self._clock, self._rng)
+        placement = FifoPlacement(
+            state_dir, is_held=lambda: self._task_host.holds_run_fifos, is_in_swarm=lambda: self._identity() is not None
+        )
+        return LogStore(state_dir / "tasks", self._clock, None, drivers, self.processes, placement=placement)
 
     def _probe_machine(self, no_network: str) -> MachineInfo:
         node_env = self._node_env

@@ -23,7 +23,7 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.dispatcher.log_requests import SessionLogRequests
 from swarmpy.manager.policy.network_requirements import has_container_on_encrypted_network
 from swarmpy.manager.store.tables import NODES
-from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.store.view import StoreView, cluster_level, find_cluster
 from swarmpy.model.cluster.clones import is_refused
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.firewall import FirewallSettings
@@ -304,6 +304,7 @@ class WorkerSession:
         yield from self._log_settings_messages(cluster)  # first, since new tasks need the default log driver
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
+                assignments.feature_level = cluster_level(view)  # COMPAT(0.10.0)
                 yield pb.ManagerMessage(assignments=assignments)
             self._wake_if_pending()  # any remaining assignments are built after these have been sent
         yield from self._cluster_messages(cluster, node, managers)

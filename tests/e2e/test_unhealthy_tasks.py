@@ -57,7 +57,7 @@ async def test_traffic_prefers_healthy_tasks_and_falls_back_on_the_others():
         os.kill(shim, signal.SIGSTOP)
         try:
             await wait_for_traffic("the task with a hung shim is avoided", second)
-            (fifos,) = node.state_dir.glob(f"tasks/{second.id}/exec")
+            (fifos,) = node.state_dir.glob(f"run/fifos/{second.id}/exec")
             fifos.rename(fifos.with_name("moved"))
             fifos.touch()  # no FIFO can be created now, as on a read-only disk
             await wait_for_traffic("both unchecked tasks serve", first, second)

@@ -83,7 +83,7 @@ async def test_exec_finishes_after_its_client_disconnects(node: Node, image: str
 
 
 async def nothing_left(node: Node) -> bool:
-    return not list(node.state_dir.glob("tasks/*/exec/*"))
+    return not list(node.state_dir.glob("run/fifos/*/exec/*"))
 
 
 async def inspected(node: Node, name: str) -> dict[str, Any]:

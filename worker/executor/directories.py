@@ -1,4 +1,4 @@
-"""Per-task directories, `tasks/<id>/`, which hold a task's working directory, FIFOs and logs."""
+"""Per-task directories, `tasks/<id>/`, which hold a task's working directory and logs."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.trees import remove_tree
+from swarmpy.worker.logs.fifos import run_directory
 
 _REMOVED_PREFIX: Final = ".removed-"
 _log = structlog.get_logger()
@@ -53,7 +54,8 @@ class TaskDirectories:
         return work
 
     def remove(self, task_id: str) -> None:
-        """Delete a task's directory recursively. Entries that cannot be deleted are logged and left."""
+        """Delete a task's directory and FIFOs. Entries that cannot be deleted are logged and left."""
+        self._remove_fifos(task_id)
         remove_tree(self.task_dir(task_id), _log_removal_error)
 
     def rename_for_removal(self, task_id: str) -> str:
@@ -61,10 +63,15 @@ class TaskDirectories:
 
         The rename is instant, so a new task with this ID cannot start using the directory while it is being deleted.
         """
+        self._remove_fifos(task_id)
         new_name = f"{_REMOVED_PREFIX}{task_id}" if not task_id.startswith(_REMOVED_PREFIX) else task_id
         with contextlib.suppress(OSError):  # already gone, or a directory with the new name is still being deleted
             self.task_dir(task_id).rename(self.task_dir(new_name))
         return new_name
+
+    def _remove_fifos(self, task_id: str) -> None:
+        """Call this while the task's directory exists, since a sweep finds leftovers only through that."""
+        remove_tree(run_directory(self.task_dir(task_id)), _log_removal_error)
 
     def list_names(self) -> list[str]:
         """Return the IDs of all tasks that have a directory, and the names of directories awaiting removal."""

@@ -36,6 +36,7 @@ class TaskHost(Protocol):
     async def signal(self, task_id: str, signum: int) -> bool: ...
     async def tasks(self) -> list[TaskInfo]: ...
     async def hold(self, task_id: str) -> None: ...
+    async def holds_run_fifos(self) -> bool: ...
     async def forget(self, task_id: str) -> None: ...
     async def subscribe(self) -> None: ...
     async def exec(self, request: ExecRequest) -> ExecResult: ...
@@ -46,7 +47,11 @@ Connect = Callable[[Callable[[TaskExit], None]], Awaitable[TaskHost]]
 
 
 class TaskHostConnection:
-    """Maintains one connection to the task host, reconnecting with backoff."""
+    """Maintains one connection to the task host, reconnecting with backoff.
+
+    Attributes:
+        holds_run_fifos: whether the task host of the latest connection holds FIFOs under `run/`.
+    """
 
     def __init__(self, connect: Connect, clock: Clock, rng: random.Random) -> None:
         """
@@ -57,6 +62,7 @@ class TaskHostConnection:
         self._clock = clock
         self._rng = rng
         self._host: TaskHost | None = None
+        self.holds_run_fifos = False
 
     @property
     def host(self) -> TaskHost:
@@ -109,6 +115,7 @@ class TaskHostConnection:
     async def _session(self, listener: ExecutorListener, describe: Callable[[str, TaskExit], TaskExitResult]) -> None:
         host = await self._connect(lambda e: listener.exited(e.id, describe(e.id, e)))
         try:
+            self.holds_run_fifos = await host.holds_run_fifos()
             rows = await host.tasks()
             self._host = host
             listener.inventory({row.id: _inventory_entry(row, describe) for row in rows})

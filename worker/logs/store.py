@@ -25,6 +25,7 @@ from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive
 from swarmpy.worker.logs.buffer import LogBuffer, LogWriteThread
 from swarmpy.worker.logs.error_line import MAX_LINE_BYTES, MAX_LINES, choose_error_line
+from swarmpy.worker.logs.fifos import FifoPlacement, fifo_directory, run_directory
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
@@ -68,7 +69,7 @@ class TaskLog:
             taps: attached readers that get the raw output live. The list may change at any time.
             is_confined: returns whether the task runs in a drill, whose lines must not reach production's receivers.
         """
-        self._directory = directory
+        self._directory = fifo_directory(directory)
         self._taps = taps
         self._paused = False
         self._ignores_backpressure = False
@@ -195,12 +196,14 @@ class LogStore:
         drivers: LogDrivers | None = None,
         processes: ForkServerClient | None = None,
         thread: LogWriteThread | None = None,
+        placement: FifoPlacement | None = None,
     ) -> None:
         """
         Args:
             executor: the executor for reading logs back; None creates a dedicated thread.
             processes: subprocesses for reading long logs.
             drivers: forwards lines to log receivers while `run` runs; None uses the host's default sockets.
+            placement: None keeps all FIFOs in the tasks' directories.
         """
         self.read_executor = LogReadExecutor(executor)
         self.processes = processes or ForkServerClient()
@@ -208,6 +211,7 @@ class LogStore:
         self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
         self.requests = RequestLogStore(tasks_directory.with_name("requests"), lambda: self.archive.settings, clock)
         self.is_confined: Callable[[str], bool] = lambda _: False
+        self.placement = placement
         self._thread = thread or LogWriteThread()
         self._tasks = tasks_directory
         self._clock = clock
@@ -324,7 +328,7 @@ class LogStore:
 
     def is_unfinished(self, task_id: str) -> bool:
         """Return whether a previous worker left a task's FIFOs without draining them."""
-        return task_id not in self._open and any((self._tasks / task_id / name).exists() for name in _FIFO.values())
+        return task_id not in self._open and _has_fifos(fifo_directory(self._tasks / task_id))
 
     def create_files(self, task_id: str, owner: tuple[int, int] | None) -> None:
         """Create a task's FIFOs and log directory, so that `open` need not write. This blocks, and raises OSError.
@@ -333,7 +337,11 @@ class LogStore:
             owner: the task's uid and gid, so that it can reopen `/dev/stdout`. None leaves the owner unchanged.
         """
         self.directory(task_id).mkdir(exist_ok=True)
-        _create_fifos(self._tasks / task_id, owner)
+        task_directory = self._tasks / task_id
+        # Existing FIFOs stay where they are, since they may be open.
+        if self.placement is not None and self.placement.uses_run_directory and not _has_fifos(task_directory):
+            run_directory(task_directory).mkdir(mode=0o700, parents=True, exist_ok=True)
+        _create_fifos(fifo_directory(task_directory), owner)
 
     def open(
         self,
@@ -424,6 +432,10 @@ class LogStore:
         wait([self._thread.submit(log.buffer.close()) for log in logs], CLOSE_TIMEOUT_S)
         for log in logs:
             log.mark_closed()
+
+
+def _has_fifos(directory: Path) -> bool:
+    return any((directory / name).exists() for name in _FIFO.values())
 
 
 def _create_fifos(directory: Path, owner: tuple[int, int] | None) -> None:

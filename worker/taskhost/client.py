@@ -161,6 +161,16 @@ class TaskHostClient(asyncio.Protocol):
         """Keep a container's output FIFOs open until `forget`, so that buffered output is not lost."""
         await self._call("hold", {"id": task_id})
 
+    async def holds_run_fifos(self) -> bool:
+        """Return whether the task host holds FIFOs under `run/`. One from before 0.9.0 rejects the request."""
+        try:
+            await self._call("holds_run_fifos", {})
+        except SwarmError as error:
+            if error.code is not Code.INVALID_ARGUMENT:
+                raise
+            return False
+        return True
+
     async def forget(self, task_id: str) -> None:
         """Drop an exited task, once its status has been stored and its output read."""
         await self._call("forget", {"id": task_id})

@@ -75,7 +75,7 @@ class TaskParentProcess:
         self._exit_resolver = ExitStatusResolver(
             loop, os.path.join(run_dir, SUPERVISOR_SOCKET), self._on_status_resolved
         )
-        self._outputs = OutputFifos(os.path.join(os.path.dirname(run_dir), "tasks"))
+        self._outputs = OutputFifos(os.path.join(run_dir, "fifos"), os.path.join(os.path.dirname(run_dir), "tasks"))
         self._descriptor_store = DescriptorStore()  # sockets held for swarmpyd across its restarts
         self._socket_path = os.path.join(run_dir, SOCKET)
         self._server: LineServer | None = None
@@ -123,6 +123,8 @@ class TaskParentProcess:
                 request.respond_ok(tasks=[task.list_entry() for task in self._tasks.values()])
             case "hold":
                 self._outputs.hold(request.get_str("id", longest=256))
+                request.respond_ok()
+            case "holds_run_fifos":
                 request.respond_ok()
             case "keep":
                 self._descriptor_store.store(request)

@@ -17,30 +17,30 @@ FIFO_NAMES = ("stdout", "stderr")
 
 
 class OutputFifos:
-    """Holds the FIFOs `<task id>/stdout` and `<task id>/stderr` under one directory open for reading and writing."""
+    """Holds the FIFOs `<task id>/stdout` and `<task id>/stderr` under some directories open for reading and writing."""
 
-    def __init__(self, tasks_dir: str) -> None:
-        self._tasks_dir = tasks_dir
+    def __init__(self, *directories: str) -> None:
+        self._directories = directories
         self._held: dict[str, list[int]] = {}
 
     def refresh(self) -> None:
-        """Resynchronize with the directory: open FIFOs that are new and close those that were deleted."""
+        """Resynchronize with the directories: open FIFOs that are new and close those that were deleted."""
         for task_id, fds in list(self._held.items()):
             if not all(os.fstat(fd).st_nlink for fd in fds):
                 self.release(task_id)
-        try:
-            present = os.listdir(self._tasks_dir)
-        except OSError:
-            return  # no worker has created the directory yet
-        for task_id in present:
-            if task_id not in self._held:
-                self.hold(task_id)
+        for directory in self._directories:
+            try:
+                present = os.listdir(directory)
+            except OSError:
+                continue  # no worker has created the directory yet
+            for task_id in present:
+                if task_id not in self._held:
+                    self.hold(task_id)
 
     def hold(self, task_id: str) -> None:
         """Open a task's FIFOs, skipping missing ones."""
-        opened = [
-            fd for name in FIFO_NAMES if (fd := _open_fifo(os.path.join(self._tasks_dir, task_id, name))) is not None
-        ]
+        paths = (os.path.join(directory, task_id, name) for directory in self._directories for name in FIFO_NAMES)
+        opened = [fd for path in paths if (fd := _open_fifo(path)) is not None]
         self.release(task_id)  # close the old descriptors last, or a FIFO could lose its buffered data
         if opened:
             self._held[task_id] = opened

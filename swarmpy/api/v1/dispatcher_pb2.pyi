@@ -1037,7 +1037,10 @@ class Assignments(_message.Message):
     REMOVED_VERSIONS_FIELD_NUMBER: _builtins.int
     NETWORKS_FIELD_NUMBER: _builtins.int
     REMOVED_NETWORKS_FIELD_NUMBER: _builtins.int
+    FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     complete: _builtins.bool
+    feature_level: _builtins.int
+    """the swarm's, which tells whether an upgrade is finalized; 0 from managers of 0.8.0"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___AssignedTask]: ...
     @_builtins.property
@@ -1066,10 +1069,11 @@ class Assignments(_message.Message):
         removed_versions: _abc.Iterable[_builtins.str] | None = ...,
         networks: _abc.Iterable[_types_pb2.NetworkRow] | None = ...,
         removed_networks: _abc.Iterable[_builtins.str] | None = ...,
+        feature_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "networks", b"networks", "removed_networks", b"removed_networks", "removed_tasks", b"removed_tasks", "removed_versions", b"removed_versions", "service_versions", b"service_versions", "tasks", b"tasks"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["complete", b"complete", "feature_level", b"feature_level", "networks", b"networks", "removed_networks", b"removed_networks", "removed_tasks", b"removed_tasks", "removed_versions", b"removed_versions", "service_versions", b"service_versions", "tasks", b"tasks"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

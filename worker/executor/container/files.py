@@ -26,6 +26,7 @@ from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.image.config import ImageConfig
 from swarmpy.worker.image.types import Image
+from swarmpy.worker.logs.fifos import fifo_directory
 from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.network.attachment import Attachment, ResolvConf
 from swarmpy.worker.oci.inputs import BindMountSpec
@@ -251,6 +252,10 @@ class ContainerFiles:
             raise disk_error(path, error) from error
         return path
 
+    @property
+    def _exec_directory(self) -> Path:
+        return fifo_directory(self._task) / "exec"
+
     def create_fifos(self, exec_id: str) -> tuple[Path, Path]:
         """Create and return the stdout and stderr FIFOs of an exec command."""
         paths = self.fifo_paths(exec_id)
@@ -266,16 +271,16 @@ class ContainerFiles:
 
     def fifo_paths(self, exec_id: str) -> tuple[Path, Path]:
         """Return the paths of an exec command's stdout and stderr FIFOs."""
-        directory = self._task / "exec" / exec_id
+        directory = self._exec_directory / exec_id
         return directory / "stdout", directory / "stderr"
 
     def exec_ids(self) -> list[str]:
         """Return the IDs of the exec commands that have FIFOs."""
-        directory = self._task / "exec"
+        directory = self._exec_directory
         return [path.name for path in directory.iterdir()] if directory.is_dir() else []
 
     def remove_fifos(self, exec_id: str) -> None:
-        shutil.rmtree(self._task / "exec" / exec_id, ignore_errors=True)
+        shutil.rmtree(self._exec_directory / exec_id, ignore_errors=True)
 
     def _write(self, path: Path, data: bytes) -> None:
         """Overwrite a file in place, keeping its inode because a running container may have it bind-mounted.

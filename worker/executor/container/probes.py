@@ -28,6 +28,7 @@ from swarmpy.worker.executor.container.start_errors import is_containers_fault, 
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.health.checks import HealthCheckConfig
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult, not_run_result, timeout_result
+from swarmpy.worker.logs.fifos import fifo_directory
 from swarmpy.worker.oci.spec import build_exec_process
 
 MAX_CONCURRENT_STARTS: Final = 16
@@ -56,7 +57,8 @@ def hold_probe_fifos(tasks: Path) -> Iterator[None]:
         tasks: the parent of all task directories.
     """
     with ExitStack() as stack:
-        for fifo in tasks.glob(f"*/exec/{_EXEC_ID_PREFIX}*/std*"):
+        pattern = f"exec/{_EXEC_ID_PREFIX}*/std*"
+        for fifo in (fifo for task in tasks.glob("*") for fifo in fifo_directory(task).glob(pattern)):
             with suppress(OSError):  # the task is being removed
                 stack.callback(os.close, os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
         yield
