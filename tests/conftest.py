@@ -38,6 +38,9 @@ settings.load_profile(os.environ.get("HYPOTHESIS_PROFILE", "default"))
 for _variable in ("SWARMPY_HOST", "SWARMPY_CONTEXT"):
     os.environ.pop(_variable, None)
 
+MAX_REPORTED_LOGS = 5
+REPORTED_LOG_LINES = 40
+
 # Most nodes need no containerd. Tests that run containers enable it (tests/support/container_node.py).
 os.environ.setdefault("SWARMPY_CONTAINERD", "off")
 
@@ -121,6 +124,19 @@ def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.Tes
         return (yield)
     finally:
         gc.enable()
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, None, None]:
+    """Add the end of each running node's log to a failure. A process that has crashed shows nowhere else."""
+    try:
+        return (yield)
+    except Exception:
+        for path in sorted(Path(tempfile.gettempdir()).glob("swarmpy-*/*.log"))[:MAX_REPORTED_LOGS]:
+            with contextlib.suppress(FileNotFoundError):
+                lines = path.read_text(errors="replace").splitlines()
+                item.add_report_section("call", path.name, "\n".join(lines[-REPORTED_LOG_LINES:]))
+        raise
 
 
 def import_share(config: pytest.Config, worker: dict[str, Any]) -> None:
