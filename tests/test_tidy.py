@@ -158,6 +158,8 @@ PURE: Final = (
     "manager/api/ready_events.py",
     "manager/api/rename_checks.py",
     "manager/analysis/comparison.py",
+    "manager/analysis/release_errors.py",
+    "manager/policy/releases.py",
     "manager/analysis/traffic_verdict.py",
     "manager/api/deploy_records.py",
     "manager/api/event_buffer.py",

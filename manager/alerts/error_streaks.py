@@ -9,11 +9,12 @@ Once a streak has lasted that long, it needs evidence to end: an interval whose 
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Iterable
+from collections import defaultdict
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
+from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.model.reports.stats_report import RouteCounts, Traffic
 
 FAILING_S: Final = 120.0
@@ -32,6 +33,22 @@ class ServerErrors(NamedTuple):
     errors: int
     requests: int
     duration_s: float
+
+
+def count_requests(services: Iterable[Traffic], routes: Iterable[RouteCounts]) -> dict[tuple[str, str], Proportion]:
+    """Return the requests in one node's report, by service id and address.
+
+    A service's traffic includes that of its routes, so the rest is that of its ports. The node reads the two a moment
+    apart, so the rest can be negative in one report, which the next report evens out.
+    """
+    counts: defaultdict[tuple[str, str], Proportion] = defaultdict(Proportion)
+    for row in services:
+        counts[row.service_id, PORTS] += Proportion(row.requests, row.errors)
+    for route in routes:
+        responses, failed = sum(route.responses), route.responses[-1] + route.failures
+        counts[route.service_id, route.address] += Proportion(responses + route.failures, failed)
+        counts[route.service_id, PORTS] -= Proportion(responses, failed)
+    return counts
 
 
 @dataclass(slots=True)
@@ -70,28 +87,14 @@ class ServerErrorTracker:
         self._started_s: float | None = None
         self._interval_s = INTERVAL_S
 
-    def record(self, services: Iterable[Traffic], routes: Iterable[RouteCounts], now_s: float) -> None:
-        """Add the counts of one node's report.
-
-        A service's traffic includes that of its routes, so the rest is that of its ports. The node reads the two a
-        moment apart, so the rest can be negative in one report, which the next report evens out.
-        """
-        requests, errors = Counter[tuple[str, str]](), Counter[tuple[str, str]]()
-        for row in services:
-            requests[row.service_id, PORTS] += row.requests
-            errors[row.service_id, PORTS] += row.errors
-        for route in routes:
-            responses, failed = sum(route.responses), route.responses[-1] + route.failures
-            requests[route.service_id, route.address] += responses + route.failures
-            errors[route.service_id, route.address] += failed
-            requests[route.service_id, PORTS] -= responses
-            errors[route.service_id, PORTS] -= failed
-        for key, count in requests.items():
-            if errors[key] > 0 and count > 0:
+    def record(self, counts: Mapping[tuple[str, str], Proportion], now_s: float) -> None:
+        """Add the counts of one node's report."""
+        for key, requests in counts.items():
+            if requests.bad > 0 and requests.total > 0:
                 self._streaks.setdefault(key, _Streak(now_s, now_s, now_s)).last_error_s = now_s
             if (streak := self._streaks.get(key)) is not None:
-                streak.requests += count
-                streak.errors += errors[key]
+                streak.requests += requests.total
+                streak.errors += requests.bad
 
     def judge(self, now_s: float, period_s: float) -> None:
         """Close the intervals that are due. Each must span two of the nodes' reporting periods, to hold a report."""

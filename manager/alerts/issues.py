@@ -34,7 +34,13 @@ from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.sent_directories import sent_directory_issues
-from swarmpy.manager.alerts.server_errors import for_server_errors, is_explained, still_served
+from swarmpy.manager.alerts.server_errors import (
+    for_release_errors,
+    for_server_errors,
+    is_explained,
+    is_partly_broken,
+    served_addresses,
+)
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.split_data import for_split_data
 from swarmpy.manager.alerts.subnets import subnet_issues
@@ -48,6 +54,7 @@ from swarmpy.manager.policy.routes import edge_settings, serves_routes
 from swarmpy.manager.store.tables import (
     ALERT_RECEIVERS,
     NODES,
+    RELEASE_WATCHES,
     SERVICE_HISTORY,
     SERVICES,
     STACK_DEPLOYS,
@@ -293,14 +300,22 @@ def _record_pairs(findings: DetectedIssues, view: StoreView, faults: Mapping[str
 def _record_server_errors(
     findings: DetectedIssues, view: StoreView, errors: Mapping[str, Sequence[ServerErrors]], now: float
 ) -> None:
-    for service in filter(None, (view.get(SERVICES, service_id) for service_id in errors)):
-        failing = still_served(service, errors[service.id]) if errors[service.id] else []
-        if failing and not is_explained(service, findings.issues):
-            found, since = for_server_errors(service, failing), now - max(row.duration_s for row in failing)
-            details = _IssueDetails(Condition.SERVER_ERRORS, Severity.CRITICAL, "fails most requests", found, since)
-            _record(findings, "service", service, iter([details]))
-        elif failing or not errors[service.id]:
-            findings.undecided.add(issue_key(Condition.SERVER_ERRORS, service.id))
+    broken = {watch.id: watch for watch in view.all(RELEASE_WATCHES) if is_partly_broken(watch)}
+    for service in filter(None, (view.get(SERVICES, service_id) for service_id in {*errors, *broken})):
+        streaks = errors.get(service.id, ())
+        if failing := sorted(row for row in streaks if row.address in served_addresses(service)):
+            summary, found = "fails most requests", for_server_errors(view, service, failing)
+            since = now - max(row.duration_s for row in failing)
+        elif (watch := broken.get(service.id)) is not None:
+            summary, found = "fails more requests since a release", for_release_errors(view, service, watch)
+            since = watch.broken_at
+        else:
+            if not streaks:
+                findings.undecided.add(issue_key(Condition.SERVER_ERRORS, service.id))
+            continue
+        details = _IssueDetails(Condition.SERVER_ERRORS, Severity.CRITICAL, summary, found, since)
+        check = details.condition if is_explained(service, findings.issues) else details
+        _record(findings, "service", service, iter([check]))
 
 
 def _record_unsaved_files(findings: DetectedIssues, view: StoreView, reports: Mapping[str, StatsReport]) -> None:

@@ -1,4 +1,4 @@
-"""The issue of a service whose routes or HTTP ports mostly fail. Pure."""
+"""The issue of a service whose routes or HTTP ports mostly fail, or fail more often since a release. Pure."""
 
 from __future__ import annotations
 
@@ -8,20 +8,34 @@ from typing import Final
 from swarmpy.compose.named_hosts import named_hosts
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.error_streaks import PORTS, ServerErrors
+from swarmpy.manager.policy.releases import latest_release, undo_advice
+from swarmpy.manager.store.tables import RELEASE_WATCHES
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.workload.release_watch import ErrorLimit, ReleaseWatch
 from swarmpy.model.workload.service import Service
+from swarmpy.util.units import format_rounded_percentage
 
 _MAX_NAMED: Final = 3
+_OUTAGE_RATIO: Final = 0.9
 _OUTAGES: Final = (Condition.REPLICAS_MISSING, Condition.DATA_MISSING, Condition.CONFIRMATION_AWAITED)
 
 
-def still_served(service: Service, failing: Iterable[ServerErrors]) -> list[ServerErrors]:
-    """Return the failing routes and ports that the service still has, and that are meant to work."""
+def served_addresses(service: Service) -> set[str]:
+    """Return the addresses of the service's routes that are meant to work, and `PORTS` if it has an HTTP port."""
     if not (service.spec.mode.replicas or service.spec.mode.kind.is_global):
-        return []
+        return set()
     served = {route.address for route in service.spec.routes if not route.maintenance}
-    return sorted(row for row in failing if row.address in served or (row.address == PORTS and _http_ports(service)))
+    return served | {PORTS} if _http_ports(service) else served
+
+
+def is_partly_broken(watch: ReleaseWatch) -> bool:
+    """Return whether a release has broken some requests, but not nearly all.
+
+    A full outage is left to `error_streaks`, which notices its start and its end sooner.
+    """
+    return any(limit.errors < _OUTAGE_RATIO * limit.requests for limit in watch.exceeded)
 
 
 def is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
@@ -33,20 +47,34 @@ def is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
     )
 
 
-def for_server_errors(service: Service, failing: Sequence[ServerErrors]) -> IssueAdvice:
-    counts = [f"{row.errors} of {row.requests} requests to {_label(service, row)}" for row in failing[:_MAX_NAMED]]
+def for_server_errors(view: StoreView, service: Service, failing: Sequence[ServerErrors]) -> IssueAdvice:
+    watch = view.get(RELEASE_WATCHES, service.id)
+    release = watch.release if watch is not None and watch.exceeded else latest_release(view, service)
+    cause = f"{_describe_failures(service, failing)}; the last change was {release.summary}"
+    undo = undo_advice(view, service.stack, release)
+    return IssueAdvice(cause, f"read `swarmpy service logs {service.name}`; if that change is the cause, {undo}")
+
+
+def for_release_errors(view: StoreView, service: Service, watch: ReleaseWatch) -> IssueAdvice:
+    usual = format_rounded_percentage(watch.exceeded[0].usual_ratio)
+    cause = f"{_describe_failures(service, watch.exceeded)}, against {usual} before {watch.release.summary}"
+    undo = undo_advice(view, service.stack, watch.release)
+    return IssueAdvice(cause, f"read `swarmpy service logs {service.name}`; to undo that release, {undo}")
+
+
+def _describe_failures(service: Service, failing: Sequence[ServerErrors | ErrorLimit]) -> str:
+    counts = [
+        f"{row.errors} of {row.requests} requests to {_label(service, row.address)}" for row in failing[:_MAX_NAMED]
+    ]
     more = f", and those to {len(failing) - _MAX_NAMED} more routes," if len(failing) > _MAX_NAMED else ""
-    cause = f"{', '.join(counts)}{more} got a 5xx status or no response"
-    undo = f"stack rollback {service.stack}" if service.stack else f"service rollback {service.name}"
-    fix = f"read `swarmpy service logs {service.name}`; if the last change is the cause, run `swarmpy {undo}`"
-    return IssueAdvice(cause, fix)
+    return f"{', '.join(counts)}{more} got a 5xx status or no response"
 
 
 def _http_ports(service: Service) -> list[int]:
     return [port.published or port.target for port in service.endpoint.ports if port.app_protocol is AppProtocol.HTTP]
 
 
-def _label(service: Service, row: ServerErrors) -> str:
-    if row.address != PORTS:
-        return f"route {row.address}"
+def _label(service: Service, address: str) -> str:
+    if address != PORTS:
+        return f"route {address}"
     return f"port {' or '.join(map(str, _http_ports(service)[:_MAX_NAMED]))}"

@@ -30,7 +30,7 @@ GLITCH_S: Final = 4
 MIN_FACTOR: Final = 1.25
 """How much worse than the old version the new one must be. With enough traffic, any difference is significant."""
 _ABOVE_LIMIT_EVIDENCE: Final = math.log(1e2)
-_WORSE_EVIDENCE: Final = math.log(1e7)
+WORSE_EVIDENCE: Final = math.log(1e7)
 _OUTAGE_RATIO: Final = 0.5
 _STRATUM_REQUESTS: Final = 5
 _MAX_STRATA: Final = 300
@@ -198,11 +198,11 @@ class Comparison:
     def _is_regression(self, window: Window, limit: float) -> bool:
         new, old = window.new, window.old
         if self._is_alone:
-            return evidence_above(new, limit) >= _WORSE_EVIDENCE
+            return evidence_above(new, limit) >= WORSE_EVIDENCE
         if evidence_above(new, limit) < _ABOVE_LIMIT_EVIDENCE or not window.is_worse:
             return False
         all_bad = Proportion(new.bad + old.bad, new.bad)
-        return evidence_above(all_bad, window.expected / all_bad.total) >= _WORSE_EVIDENCE
+        return evidence_above(all_bad, window.expected / all_bad.total) >= WORSE_EVIDENCE
 
 
 def _may_be_glitch(window: Window, limit: float, now_s: float) -> bool:

@@ -31,7 +31,7 @@ from swarmpy.manager.policy.rollout_traffic import HANGING_AFTER_S
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.workload.analysis import AnalysisVerdict
-from swarmpy.util.units import format_duration
+from swarmpy.util.units import format_duration, format_rounded_percentage
 
 MAX_SLOW_RATIO: Final = 0.05
 """The latency limit applies to the 95th percentile."""
@@ -179,15 +179,10 @@ def _quote(metric: _Metric, window: Window, contenders: ComparedVersions) -> str
     """Return the numbers of both versions: "31% errors in 412 requests; version 7 has 0.1%"."""
     old = window.old if window.old.total else metric.comparison.baseline
     verb = "had" if contenders.is_alone else "has"
-    of_old = f"{verb} {_percentage(old.ratio)}" if old.total else "had no requests to compare with"
-    of_new = f"{_percentage(window.new.ratio)} {metric.noun} in {_requests(window.new.total)}"
+    of_old = f"{verb} {format_rounded_percentage(old.ratio)}" if old.total else "had no requests to compare with"
+    of_new = f"{format_rounded_percentage(window.new.ratio)} {metric.noun} in {_requests(window.new.total)}"
     return f"{of_new}; version {contenders.old_version} {of_old}"
 
 
 def _requests(count: int) -> str:
     return "1 request" if count == 1 else f"{count:,} requests"
-
-
-def _percentage(ratio: float) -> str:
-    """Return a ratio with two significant digits: `31%`, `0.12%`."""
-    return f"{float(f'{ratio * 100:.2g}'):f}".rstrip("0").removesuffix(".") + "%"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
@@ -12,6 +11,7 @@ from swarmpy.manager.recovery.source import RecoverySource
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import BACKUP_TARGETS, CONFIGS, NETWORKS, NODES, SERVICES, TASKS, Table
 from swarmpy.model.cluster.node import Node
+from swarmpy.util.units import format_utc
 
 COUNTED_TABLES: Final[tuple[Table[Any], ...]] = (NODES, SERVICES, CONFIGS, NETWORKS, TASKS)
 MIN_RIVAL_QUORUM: Final = 2
@@ -48,7 +48,7 @@ def restore_report(
     source: RecoverySource, header: SnapshotHeader, revision: int, demoted: Sequence[Node], addr: str
 ) -> tuple[str, ...]:
     """Return the report lines for a restore from a snapshot file."""
-    saved = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(header.created_at))
+    saved = format_utc(header.created_at)
     lines = [
         f"kept: the state at revision {revision}: {format_counts(source.state)}",
         f"kept: the swarm's id ({header.cluster.id}), root certificate and join tokens: certificates remain valid",

@@ -10,10 +10,11 @@ from typing import Final
 import msgspec
 import structlog
 
-from swarmpy.manager.alerts.error_streaks import ServerErrors, ServerErrorTracker
+from swarmpy.manager.alerts.error_streaks import ServerErrors, ServerErrorTracker, count_requests
 from swarmpy.manager.alerts.pairs import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
 from swarmpy.manager.stats.overload import LOOKBACK_S, is_failing
+from swarmpy.manager.stats.release_watches import ReleaseWatcher
 from swarmpy.manager.stats.samples import NodeStatsSample, NodeStatsTable, ServiceUsageAggregator
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -52,6 +53,7 @@ class ClusterStats:
         self.period_s = MIN_PERIOD_S
         self._table = NodeStatsTable()
         self._errors = ServerErrorTracker()
+        self._releases = ReleaseWatcher(self._store, self._clock)
         self._service_history = UsageHistory(SERVICE_HISTORY_BYTES)
         self._node_history = UsageHistory(NODE_HISTORY_BYTES)
         self._services: dict[str, ServiceStats] = {}
@@ -78,7 +80,9 @@ class ClusterStats:
             return
         now_s = self._clock.monotonic()
         sample = self._table.record(self._store.view(), node_id, report, now_s)
-        self._errors.record(sample.service_traffic, report.routes.rows if report.routes else (), now_s)
+        counts = count_requests(sample.service_traffic, report.routes.rows if report.routes else ())
+        self._errors.record(counts, now_s)
+        self._releases.record(counts)
 
     async def record_history(self) -> None:
         """Add the current usage to the history, and adapt the period to the size of the reports."""
@@ -92,6 +96,7 @@ class ClusterStats:
         self._service_history.add(self._clock.monotonic(), services)
         await asyncio.sleep(0)
         self._node_history.add(self._clock.monotonic(), {stats.id: (stats.usage, False) for stats in self.nodes()})
+        await self._releases.judge()
 
     def nodes(self, chosen: Sequence[Node] = ()) -> list[NodeStats]:
         """Return the latest usage of the `chosen` nodes, or of all, in order of name."""

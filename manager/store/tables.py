@@ -39,6 +39,7 @@ from swarmpy.model.storage.backup_target import BackupTarget
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.attachment import ContainerAttachment
+from swarmpy.model.workload.release_watch import ReleaseWatch
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 
@@ -351,4 +352,7 @@ ROUTE_HANDOVERS: Final[Table[RouteHandover]] = Table(
     owner=StackOwner(attrgetter("stack"), Role.OPERATOR),
     is_derived=True,
     level=13,
+)
+RELEASE_WATCHES: Final[Table[ReleaseWatch]] = Table(
+    40, "release_watches", "release watch", ReleaseWatch, Scope.ADMIN, is_derived=True, level=13
 )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
@@ -80,6 +81,16 @@ def parse_percentage(text: str) -> float:
 def format_percentage(ratio: float) -> str:
     """Return a ratio as `parse_percentage` reads it: `2%`, `0.5%`."""
     return f"{ratio * 100:.6f}".rstrip("0").removesuffix(".") + "%"
+
+
+def format_rounded_percentage(ratio: float) -> str:
+    """Return a ratio with two significant digits: `31%`, `0.12%`."""
+    return format_percentage(float(f"{ratio:.2g}"))
+
+
+def format_utc(unix_time: float) -> str:
+    """Return a time for a message that may be read in any time zone: `2026-03-01 12:00:05 UTC`."""
+    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_time))
 
 
 def parse_duration_s(text: str) -> float:

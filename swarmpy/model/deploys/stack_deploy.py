@@ -1,13 +1,13 @@
 """The deploys of a stack: their order, their authors and their results."""
 
 import enum
-from datetime import UTC, datetime
 from typing import Final, Self
 
 from swarmpy.model.base import Model
 from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun
 from swarmpy.model.storage.restore_point import DataRestore
 from swarmpy.model.workload.service import SourceRevision
+from swarmpy.util.units import format_utc
 
 MAX_DEPLOYS: Final = 20
 """The number of deploys in a stack's history."""
@@ -103,8 +103,7 @@ class StackDeploy(Model, frozen=True):
         """Who deployed what and when, such as `ann deployed 3f2a1c9 "Fix the cart" at 2026-03-01 12:00:05 UTC`."""
         what = f"stack {self.stack}" if self.source is None else self.source.short
         subject = f' "{self.subject}"' if self.subject else ""
-        at = datetime.fromtimestamp(self.created_at, UTC)
-        return f"{self.user} deployed {what}{subject} at {at:%Y-%m-%d %H:%M:%S} UTC"
+        return f"{self.user} deployed {what}{subject} at {format_utc(self.created_at)}"
 
     def follows(self, other: Self) -> bool:
         """Return whether this deploy is later than `other` and has a service in common with it."""

@@ -77,7 +77,7 @@ async def test_two_minutes_of_errors_are_an_issue_until_requests_succeed(site, c
     await site.serve(120, **counts)
     assert site.issue is None
     await site.serve(5, **counts)
-    assert site.issue.cause.startswith(cause) and "`swarmpy stack rollback shop`" in site.issue.fix
+    assert site.issue.cause.startswith(cause) and "there is no earlier version" in site.issue.fix
     assert (site.issue.severity, site.issue.since) == ("critical", site.clock.now() - 120)
     await site.serve(30, good=1, port_good=1)
     assert site.issue is None and KEY not in site.findings.undecided
