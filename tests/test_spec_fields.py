@@ -65,7 +65,7 @@ COMMAND_LINES = (
     """,
     """
     --process --mode replicated-job --replicas 4 --max-concurrent 2 --schedule '0 3 * * *' --schedule-timezone Etc/GMT
-    --schedule-concurrency allow --schedule-history-limit 2 backup
+    --schedule-concurrency allow --schedule-history-limit 2 --job-timeout 1h backup
     """,
 )
 STACK_FILE = """
@@ -132,6 +132,7 @@ services:
     x-swarmpy:
       runtime: process
       max_concurrent: 2
+      timeout: 1h
       schedule: {cron: "0 3 * * *", timezone: Etc/GMT, concurrency: allow, history_limit: 2}
 networks: {back: {}}
 volumes: {db: {}, data: {driver: nas, driver_opts: {a: b}, labels: {c: d}}}

@@ -138,6 +138,7 @@ PURE: Final = (
     "manager/alerts/error_streaks.py",
     "manager/alerts/halt.py",
     "manager/alerts/issues.py",
+    "manager/alerts/jobs.py",
     "manager/alerts/messages.py",
     "manager/alerts/old_nodes.py",
     "manager/alerts/operations.py",

@@ -409,10 +409,19 @@ def for_waiting_update(service: Service, action: RolloutAction) -> IssueAdvice:
 
 def for_failed_run(service: Service, run: Run) -> IssueAdvice:
     name = service.name
+    fix = f"read `swarmpy service logs {name}`, then run the job again with `swarmpy service update --force {name}`"
     return IssueAdvice(
-        _quote(run.message),
-        f"read `swarmpy service logs {name}`, then run the job again with `swarmpy service update --force {name}`",
+        _quote(run.message), f"{fix}; if it needs more time, raise --job-timeout" if run.has_timed_out else fix
     )
+
+
+def for_retrying_run(service: Service, failed: Task | None, count: int) -> IssueAdvice:
+    """Return the advice for a job's task that has failed `count` times. `failed` is None if no attempt is kept."""
+    if failed is None:
+        return IssueAdvice(f"a task has failed {count} times", f"read `swarmpy service logs {service.name}`")
+    found = _for_stopped_task(service, failed)
+    fix = f"{found.fix}; then run the job again with `swarmpy service update --force {service.name}`"
+    return IssueAdvice(f"after {count} attempts, {found.cause}", fix)
 
 
 def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:

@@ -17,6 +17,7 @@ from swarmpy.manager.alerts.dns_zones import zone_issues
 from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.halt import halt_issue
+from swarmpy.manager.alerts.jobs import find_job_issues
 from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
 from swarmpy.manager.alerts.operations import operation_issues
@@ -74,7 +75,7 @@ from swarmpy.model.networking.route_status import CertificateState
 from swarmpy.model.old_formats import node_absence
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.reports.task_waits import TaskWait
-from swarmpy.model.states import RunState, TaskState, UpdateState
+from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.failures import is_crash, recent_failures
 from swarmpy.model.workload.first_start import half_initialized_tasks
@@ -638,17 +639,11 @@ def _is_accepted(view: StoreView, service: Service) -> bool:
 
 
 def _check_job(view: StoreView, service: Service, now: float) -> _Checks:
-    # A job counts as failed until a later run completes, not just until that run starts.
-    ended = next((run for run in reversed(service.runs) if run.state in (RunState.COMPLETE, RunState.FAILED)), None)
-    if ended is None:
-        yield Condition.JOB_FAILED
-    elif ended.state is RunState.FAILED:
-        found = advice.for_failed_run(service, ended)
-        yield _IssueDetails(
-            Condition.JOB_FAILED, Severity.WARNING, f"failed in run {ended.iteration}", found, ended.ended_at
-        )
     tasks = view.find(TASKS, "service_id", service.id)
-    if blocked := next((task for task in tasks if task.pending_reason and not task.node_id and task.is_wanted), None):
+    blocked = next((task for task in tasks if task.pending_reason and not task.node_id and task.is_wanted), None)
+    for issue in find_job_issues(service, tasks, now, is_blocked=blocked is not None):
+        yield issue if isinstance(issue, Condition) else _IssueDetails(issue.condition, Severity.WARNING, *issue[1:])
+    if blocked is not None:
         found, awaited = _explain_stuck(view, service, blocked, advice.for_pending_task(service, blocked), now)
         summary = "cannot start a task"
         yield _IssueDetails(Condition.JOB_BLOCKED, Severity.WARNING, summary, found, blocked.created_at, awaited)

@@ -30,7 +30,7 @@ from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
 from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks, without_early_http2
-from swarmpy.manager.api.update_effects import resume_update, update_job_runs
+from swarmpy.manager.api.update_effects import resume_update, update_job_runs, without_run_request
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.baseline import record_baseline
@@ -184,12 +184,13 @@ def restore_spec(
     """Roll a service back to a spec that it had before.
 
     A rollback neither weakens the protection of the service's data, nor opens a route that is now restricted. It
-    takes its routes back from other services of the stack.
+    takes its routes back from other services of the stack, and does not run a scheduled job.
 
     Args:
         restored_from: the version that had the spec; 0 to find it.
         sub_paths: the `dropped_sub_paths` of the stack's rollback that this is a part of.
     """
+    spec = without_run_request(spec, service.spec)
     spec = keep_restrictions(with_routes_taken_back(tx, service.spec, spec, sub_paths), spec)
     check_spec(tx, spec, service)
     check_credentials(spec, auth)
@@ -292,9 +293,11 @@ def replace_spec(
     is_retry = service.hook_state is HookState.FAILED and spec.mode == service.spec.mode
     before = service.previous_spec
     # A repeated deploy of the same spec, even with new credentials, does not change the rollback target.
-    if is_retry or spec != service.spec:
+    # Nor does an extra run of a scheduled job.
+    if is_retry or spec != without_run_request(service.spec, spec):
         before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
         amend_history(tx, service, spec)
+    before = before and without_run_request(before, spec)
     service = settle_protection_changes(tx, service)  # COMPAT(0.10.0)
     changed = msgspec.structs.replace(
         with_cluster_defaults(tx, service), spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision

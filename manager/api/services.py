@@ -246,7 +246,7 @@ def _previous_spec(tx: Transaction, service: Service) -> ServiceSpec:
     if (previous := service.previous_spec) is not None:
         check_undo_has_effect(tx, service, previous, "its previous spec")
         return previous
-    if service.spec_version == 1:
+    if service.spec_version == 1 or service.spec.mode.kind.is_job:
         raise precondition(f"service {service.name} has no previous spec: there is nothing to roll back to")
     raise precondition(
         f"service {service.name} was already rolled back after its last update failed: there is nothing more to roll "

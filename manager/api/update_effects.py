@@ -6,6 +6,7 @@ from typing import Final
 
 import msgspec
 
+from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -36,7 +37,7 @@ def update_job_runs(view: StoreView, service: Service, before: ServiceSpec | Non
     if schedule != old_schedule:
         table = ScheduleStatus() if schedule is None else ScheduleStatus(next_at=next_run_after(schedule, now_s))
         service = msgspec.structs.replace(service, timetable=table)
-    forced = before is not None and spec.task.force_update != before.task.force_update
+    forced = before is not None and spec.task.force_update > before.task.force_update
     if not forced and (schedule is not None or old_schedule is not None):
         return service
     history_limit = get_cluster(view).spec.task_history_limit if schedule is None else schedule.history
@@ -45,7 +46,18 @@ def update_job_runs(view: StoreView, service: Service, before: ServiceSpec | Non
     runs = append_run(
         service.runs, service.spec_version, now_s, kept=history_limit, replaces=not allows_concurrent, total=total
     )
-    return msgspec.structs.replace(service, runs=runs)
+    return service.with_runs(runs, summarizes=not awaits_finalization(view))
+
+
+def without_run_request(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:
+    """Return a job's earlier spec with its current `force_update` counter, if either spec has a schedule.
+
+    For a scheduled job, the counter only requests an extra run. It is not a setting that a rollback could restore.
+    """
+    if earlier.mode.schedule is None and current.mode.schedule is None:
+        return earlier
+    task = msgspec.structs.replace(earlier.task, force_update=current.task.force_update)
+    return msgspec.structs.replace(earlier, task=task)
 
 
 def resume_update(service: Service, before: ServiceSpec) -> Service:

@@ -112,13 +112,14 @@ def restart_timeout(service_id: str, now_s: float, tx: Transaction) -> None:
 
 
 def ended_run(
-    run: HookRun, job: Service | None, tasks: Collection[Task], now_s: float, *, may_time_out: bool
+    run: HookRun, job: Service | None, tasks: Collection[Task], now_s: float, *, is_overdue: bool
 ) -> HookRun | None:
     """Return a hook's run with its outcome filled in; None if the hook is still running.
 
     Args:
         job: the hook's job, or None if a user removed it.
         tasks: the job's tasks.
+        is_overdue: the hook has used up its timeout.
     """
     task = max(tasks, key=lambda task: task.created_at, default=None)
     ended = replace(run, task_id=task.id if task is not None else "", ended_at=now_s)
@@ -128,7 +129,7 @@ def ended_run(
         return replace(ended, state=HookState.SUCCEEDED)
     elif not job.runs[-1].is_active:
         problem = f"failed: {_describe_failure(task, job.runs[-1])}"
-    elif may_time_out and now_s >= run.started_at + run.timeout_s and not (task is not None and task.exit_code == 0):
+    elif is_overdue and not (task is not None and task.exit_code == 0):
         obstacle = (task.pending_reason or task.not_ready_reason or task.error) if task is not None else ""
         problem = f"did not finish within {format_duration(run.timeout_s)}{obstacle and ': '}{obstacle}"
     else:

@@ -18,7 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.service import Service
-from swarmpy.util.clock import Clock
+from swarmpy.util.clock import Clock, Stopwatch
 from swarmpy.util.ids import RandomBytes, new_id
 
 POLL_INTERVAL_S: Final = 0.5
@@ -49,7 +49,8 @@ class HookRunner:
         self._random_bytes = random_bytes
         self._read_last_lines = read_last_lines
         self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
-        self._leader_since = clock.now()
+        self._stopwatches: dict[str, tuple[HookRun, Stopwatch]] = {}  # of the running hooks, by service id
+        self._inherited = {service.hook_run.job_id for service in store.view().all(SERVICES) if service.hook_run}
         self._awaiting_repair: set[str] = set()  # the services whose hooks wait until a node's program is repaired
 
     async def run(self) -> None:
@@ -71,6 +72,7 @@ class HookRunner:
                     else:
                         active.discard(change.id)
                         self._awaiting_repair.discard(change.id)
+                        self._stopwatches.pop(change.id, None)
 
     async def _reconcile(self, service_id: str) -> None:
         view = self._store.view()
@@ -107,8 +109,11 @@ class HookRunner:
         if run is None or not jobs.is_running(service):
             return None
         job, tasks = view.get(SERVICES, run.job_id), view.find(TASKS, "service_id", run.job_id)
-        may_time_out = run.started_at >= self._leader_since or self._clock.monotonic() >= self._grace_ends_s
-        return jobs.ended_run(run, job, tasks, self._clock.now(), may_time_out=may_time_out)
+        if service.id not in self._stopwatches or self._stopwatches[service.id][0] != run:
+            self._stopwatches[service.id] = run, Stopwatch(self._clock, run.started_at)
+        may_time_out = run.job_id not in self._inherited or self._clock.monotonic() >= self._grace_ends_s
+        is_overdue = may_time_out and self._stopwatches[service.id][1].elapsed_s() >= run.timeout_s
+        return jobs.ended_run(run, job, tasks, self._clock.now(), is_overdue=is_overdue)
 
 
 def _is_active(service: Service) -> bool:

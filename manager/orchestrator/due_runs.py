@@ -1,9 +1,9 @@
-"""Decisions for a scheduled job whose next run is due. Pure."""
+"""Decisions for a job whose next run is due, or whose run has reached its timeout. Pure."""
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from typing import Final
 
 import msgspec
@@ -12,16 +12,19 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.orchestrator.history import creation_order
 from swarmpy.model.spec.schedule import MAX_COUNTED, find_due_runs, is_too_far_ahead, next_run_after
 from swarmpy.model.states import ConcurrencyPolicy, RunState, TaskState
-from swarmpy.model.workload.job import Run, ScheduleStatus, append_run
+from swarmpy.model.workload.job import KEEPS_FAILING_AFTER, Run, ScheduleStatus, append_run
+from swarmpy.model.workload.restart import count_failed_attempts
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.clock import JUMP_THRESHOLD_S
+from swarmpy.util.units import format_duration
 
 RETRY_INTERVAL_S: Final = 3600.0
 """Retry interval for a schedule that this manager cannot evaluate."""
 
 
 def start_due_run(
-    service: Service, now_s: float, tasks: Iterable[Task] = (), *, is_drill: bool = False
+    service: Service, now_s: float, tasks: Iterable[Task] = (), *, is_drill: bool = False, is_finalized: bool = True
 ) -> Service | None:
     """Return the job with a new run started, or with the reason for skipping it recorded; None if nothing is due.
 
@@ -33,6 +36,7 @@ def start_due_run(
     Args:
         tasks: the job's tasks, used to detect an earlier run that is stuck and must be ended.
         is_drill: the swarm is a restored copy, which skips every run, and does not make up for it later.
+        is_finalized: no manager of 0.8.0 may lead, so newer fields may be stored. COMPAT(0.10.0)
     """
     schedule = service.spec.mode.schedule
     try:
@@ -49,7 +53,7 @@ def start_due_run(
     if is_drill:
         table = _record_missed(service.timetable, times.passed, "this swarm was a drill at the time")
         return msgspec.structs.replace(service, timetable=msgspec.structs.replace(table, next_at=times.next_at))
-    service = _fail_stuck_runs(service, tasks, now_s)
+    service = _fail_stuck_runs(service, tasks, now_s, is_finalized=is_finalized)
     active = next((run for run in service.runs if run.is_active), None)
     table = msgspec.structs.replace(service.timetable, next_at=times.next_at)
     if active is not None and schedule.concurrency is ConcurrencyPolicy.FORBID:
@@ -66,15 +70,42 @@ def start_due_run(
         due_at=times.last_at,
         total=service.spec.mode.total_completions,
     )
-    return msgspec.structs.replace(service, timetable=table, runs=runs)
+    return msgspec.structs.replace(service, timetable=table).with_runs(runs, summarizes=is_finalized)
 
 
-def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> Service:
+def apply_elapsed_times(
+    service: Service, elapsed_s: Mapping[int, float], now_s: float, *, may_time_out: bool
+) -> Service:
+    """Return the job with those runs failed that have reached its timeout.
+
+    If the wall clock has jumped during a run, the run's start moves with it, so that its duration stays true.
+
+    Args:
+        elapsed_s: how long each active run has lasted on the monotonic clock, by its number.
+    """
+    timeout_s = service.spec.mode.timeout_s
+
+    def updated(run: Run) -> Run:
+        if not run.is_active or (lasted_s := elapsed_s.get(run.iteration)) is None:
+            return run
+        if abs(now_s - lasted_s - run.started_at) > JUMP_THRESHOLD_S:
+            run = msgspec.structs.replace(run, started_at=now_s - lasted_s)
+        if not (may_time_out and 0 < timeout_s <= lasted_s):
+            return run
+        message = f"did not finish within its timeout of {format_duration(timeout_s)}"
+        return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now_s, message=message, has_timed_out=True)
+
+    return msgspec.structs.replace(service, runs=tuple(map(updated, service.runs)))
+
+
+def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float, *, is_finalized: bool) -> Service:
     """Fail each job run whose unfinished tasks are all stuck.
 
     Retries are unlimited by default, so such a run might otherwise never end.
     """
-    latest = {task.slot_id: task for task in sorted(tasks, key=creation_order)}
+    ordered = sorted(tasks, key=creation_order)
+    latest = {task.slot_id: task for task in ordered}
+    last_errors = {task.slot_id: task.error for task in ordered if task.error}
     unfinished: defaultdict[int, list[Task]] = defaultdict(list)
     for task in latest.values():
         if task.desired_state <= TaskState.RUNNING and task.state is not TaskState.COMPLETE:
@@ -85,7 +116,12 @@ def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> S
         if not run.is_active or not left or not all(_is_stuck(task, outdated=outdated) for task in left):
             return run
         message = f"task {left[0].slot_id} had not succeeded when the next run was due"
-        return msgspec.structs.replace(run, state=RunState.FAILED, ended_at=now_s, message=message)
+        if error := last_errors.get(left[0].slot_id):
+            message = f"{message}: {error}"
+        is_cut_short = is_finalized and 0 < max(map(count_failed_attempts, left)) < KEEPS_FAILING_AFTER
+        return msgspec.structs.replace(
+            run, state=RunState.FAILED, ended_at=now_s, message=message, is_cut_short=is_cut_short
+        )
 
     return msgspec.structs.replace(service, runs=tuple(map(fail_if_stuck, service.runs)))
 

@@ -122,16 +122,17 @@ def open_runs(service: Service) -> list[Run]:
     run.
     """
     stays_open = service.spec.mode.kind.is_global and service.spec.mode.schedule is None
-    return [run for run in service.runs if run.is_active or (stays_open and run.iteration == service.iteration)]
+    last = service.iteration if stays_open and service.runs and not service.runs[-1].has_timed_out else 0
+    return [run for run in service.runs if run.is_active or run.iteration == last]
 
 
-def is_replaced(service: Service, run: Run) -> bool:
-    """Return whether a later job run has superseded this one.
+def must_stop(service: Service, run: Run) -> bool:
+    """Return whether a job run's tasks must stop, because it has timed out or a later run has superseded it.
 
     A finished run of a global job may still have tasks on nodes that joined late.
     """
     is_last = run.iteration == service.iteration
-    return run.state is RunState.REPLACED or not (is_last or run in open_runs(service))
+    return run.state is RunState.REPLACED or run.has_timed_out or not (is_last or run in open_runs(service))
 
 
 def _job_states(context: ServiceContext, slots: Slots) -> dict[SlotId, DesiredSlot]:
@@ -143,8 +144,8 @@ def _job_slot_state(context: ServiceContext, slot: SlotId) -> DesiredSlot:
     run = context.service.run(slot.iteration)
     if run is None:
         return DesiredSlot(DesiredSlotState.GONE, "its run is no longer in the history")
-    if is_replaced(context.service, run):
-        has_reason = run.state is RunState.REPLACED
+    if must_stop(context.service, run):
+        has_reason = run.state is RunState.REPLACED or run.has_timed_out
         return DesiredSlot(
             DesiredSlotState.EMPTY, run.message if has_reason else f"replaced by run {context.service.iteration}"
         )

@@ -11,7 +11,7 @@ from swarmpy.manager.orchestrator.actions import SlotActions, StartTask, StopTas
 from swarmpy.manager.orchestrator.canaries import CanarySlots
 from swarmpy.manager.orchestrator.lanes import split_slot, without_withdrawn
 from swarmpy.manager.orchestrator.members import MemberGuard
-from swarmpy.manager.orchestrator.modes import is_replaced, open_runs
+from swarmpy.manager.orchestrator.modes import must_stop, open_runs
 from swarmpy.manager.orchestrator.phase import SlotUpdatePhase, SlotUpdateStatus, slot_update_status
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.runs import JobSlotCounts, JobSlotStage, job_stage
@@ -220,7 +220,7 @@ def _closed_slot_stage(context: ServiceContext, run: Run | None, tasks: Sequence
     if run is None or not tasks:
         return None
     running = [task for task in tasks if task.occupies_node and not context.nodes.is_lost(task)]
-    if running and is_replaced(context.service, run):
+    if running and must_stop(context.service, run):
         return JobSlotStage.STOPPING
     if run.is_active and any(task.is_wanted and context.nodes.ruling(task).is_waiting for task in running):
         return JobSlotStage.ACTIVE

@@ -33,7 +33,7 @@ class JobSlotStage(enum.Enum):
     ACTIVE: it has a task, or is about to.
     COMPLETE: a task succeeded.
     FAILED: no task succeeded, and there will be no retry.
-    STOPPING: its run was replaced, but its task may still be running.
+    STOPPING: its run was replaced or has timed out, but its task may still be running.
     """
 
     ACTIVE = 0
@@ -96,7 +96,9 @@ class JobSlotCounts:
         complete, started = self.count(run.iteration, JobSlotStage.COMPLETE), self.count(run.iteration, *JobSlotStage)
         if run.state is not RunState.FAILED or complete < max(total, started):
             return None
-        return msgspec.structs.replace(run, state=RunState.COMPLETE, ended_at=now, message="")
+        return msgspec.structs.replace(
+            run, state=RunState.COMPLETE, ended_at=now, message="", has_timed_out=False, is_cut_short=False
+        )
 
     def finished_run(self, run: Run, total: int, now: float) -> Run | None:
         """Return the run with its outcome if all `total` slots have finished; otherwise None."""

@@ -127,6 +127,11 @@ def service_badge(mirror: ClusterMirror, service: Service, now: float, issues: I
     if service.spec.mode.kind.is_job:
         if task_waits(mirror, service, now):
             return Badge(BadgeColor.WARN, "Waiting for a node")
+        conditions = {issue.condition for issue in issues} if service.runs and service.runs[-1].is_active else set()
+        if Condition.JOB_FAILED in conditions:
+            return Badge(BadgeColor.BAD, "Failing")
+        if Condition.JOB_STUCK in conditions:
+            return Badge(BadgeColor.WARN, "Stuck")
         return run_badge(service.runs[-1]) if service.runs else Badge(BadgeColor.IDLE, "Scheduled")
     update, counts = update_badge(service), mirror.counts(service)
     if update is not None and not update.is_problem and counts.desired and not counts.ready:

@@ -99,6 +99,7 @@ def _job_status(service: Service) -> Document | None:
             "Runs": [_job_run_document(run) for run in service.runs],
         },
         NextExecution=format_timestamp(table.next_at),
+        LastSuccess=format_timestamp(service.run_summary.last_success_at),
         Missed=table.missed,
         Message=table.message,
     )
@@ -282,7 +283,10 @@ def _mode(spec: ServiceSpec) -> Document:
         "HistoryLimit": schedule.history,
     }
     return OmitEmptyDocument(
-        {_MODES[spec.mode.kind]: _mode_settings(spec)}, dict.fromkeys(_MODES.values()), Schedule=schedule_document
+        {_MODES[spec.mode.kind]: _mode_settings(spec)},
+        dict.fromkeys(_MODES.values()),
+        Schedule=schedule_document,
+        Timeout=to_nanoseconds(spec.mode.timeout_s),
     )
 
 

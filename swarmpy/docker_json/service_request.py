@@ -306,7 +306,11 @@ def _parse_mode(fields: JsonObject) -> ServiceMode:
     if fields.has("Global"):
         return ServiceMode(kind=ModeKind.GLOBAL)
     if fields.has("GlobalJob"):
-        return ServiceMode(kind=ModeKind.GLOBAL_JOB, schedule=_parse_schedule(fields.get_object("Schedule")))
+        return ServiceMode(
+            kind=ModeKind.GLOBAL_JOB,
+            schedule=_parse_schedule(fields.get_object("Schedule")),
+            timeout_s=fields.get_seconds("Timeout"),
+        )
     if fields.has("ReplicatedJob"):
         job = fields.get_object("ReplicatedJob")
         total = job.get_int("TotalCompletions", 1)
@@ -315,6 +319,7 @@ def _parse_mode(fields: JsonObject) -> ServiceMode:
             total_completions=total,
             max_concurrent=job.get_int("MaxConcurrent", total),
             schedule=_parse_schedule(fields.get_object("Schedule")),
+            timeout_s=fields.get_seconds("Timeout"),
         )
     return ServiceMode(replicas=fields.get_object("Replicated").get_int("Replicas", 1))
 

@@ -206,7 +206,7 @@ _SERVICE: Final = _fields(
     PreviousSpec=SERVICE_SPEC_VIEW,
     UpdateStatus=_fields("State StartedAt CompletedAt", Message=_masked),
     JobStatus=_fields(
-        "JobIteration LastExecution NextExecution Missed Message",
+        "JobIteration LastExecution LastSuccess NextExecution Missed Message",
         Runs=_fields("Iteration SpecVersion StartedAt State DueAt EndedAt", Message=_masked),
     ),
 )

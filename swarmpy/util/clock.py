@@ -56,6 +56,21 @@ class ClockJumpDetector:
         return self._clock.now() - self._clock.monotonic()
 
 
+class Stopwatch:
+    """Measures on the monotonic clock how long ago the stored wall-clock time `started_at` was.
+
+    It reads the wall clock only once, so create it as soon as `started_at` is stored. A later jump then changes
+    nothing. A start in the future counts as now.
+    """
+
+    def __init__(self, clock: Clock, started_at: float) -> None:
+        self._clock = clock
+        self._started_s = clock.monotonic() - max(0.0, clock.now() - started_at)
+
+    def elapsed_s(self) -> float:
+        return self._clock.monotonic() - self._started_s
+
+
 def next_poll_time_s(clock: Clock, at_s: float) -> float:
     """Return the monotonic time at which to check again whether the wall-clock time `at_s` has been reached."""
     return clock.monotonic() + min(max(0.0, at_s - clock.now()), WALL_POLL_INTERVAL_S)

@@ -1638,10 +1638,13 @@ class ServiceMode(_message.Message):
     MAX_CONCURRENT_FIELD_NUMBER: _builtins.int
     TOTAL_COMPLETIONS_FIELD_NUMBER: _builtins.int
     SCHEDULE_FIELD_NUMBER: _builtins.int
+    TIMEOUT_S_FIELD_NUMBER: _builtins.int
     kind: Global___ModeKind.ValueType
     replicas: _builtins.int
     max_concurrent: _builtins.int
     total_completions: _builtins.int
+    timeout_s: _builtins.float
+    """of a job's run; 0 for none"""
     @_builtins.property
     def schedule(self) -> Global___Schedule: ...
     def __init__(
@@ -1652,10 +1655,11 @@ class ServiceMode(_message.Message):
         max_concurrent: _builtins.int = ...,
         total_completions: _builtins.int = ...,
         schedule: Global___Schedule | None = ...,
+        timeout_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "replicas", b"replicas", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "kind", b"kind", "max_concurrent", b"max_concurrent", "replicas", b"replicas", "schedule", b"schedule", "total_completions", b"total_completions"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "kind", b"kind", "max_concurrent", b"max_concurrent", "replicas", b"replicas", "schedule", b"schedule", "timeout_s", b"timeout_s", "total_completions", b"total_completions"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
     _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
@@ -2735,6 +2739,7 @@ class Service(_message.Message):
     SPEC_REVISION_FIELD_NUMBER: _builtins.int
     RUNS_FIELD_NUMBER: _builtins.int
     TIMETABLE_FIELD_NUMBER: _builtins.int
+    EARLIER_RUNS_FIELD_NUMBER: _builtins.int
     MOVES_FIELD_NUMBER: _builtins.int
     DATA_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     RETRY_REVISION_FIELD_NUMBER: _builtins.int
@@ -2787,6 +2792,10 @@ class Service(_message.Message):
     def runs(self) -> _containers.RepeatedCompositeFieldContainer[Global___Run]: ...
     @_builtins.property
     def timetable(self) -> Global___ScheduleStatus: ...
+    @_builtins.property
+    def earlier_runs(self) -> Global___RunSummary:
+        """the runs that are no longer in `runs`"""
+
     @_builtins.property
     def moves(self) -> _containers.RepeatedCompositeFieldContainer[Global___Move]:
         """tasks that are being moved to other nodes"""
@@ -2844,6 +2853,7 @@ class Service(_message.Message):
         spec_revision: _builtins.int = ...,
         runs: _abc.Iterable[Global___Run] | None = ...,
         timetable: Global___ScheduleStatus | None = ...,
+        earlier_runs: Global___RunSummary | None = ...,
         moves: _abc.Iterable[Global___Move] | None = ...,
         data_left_behind: Global___DataLeftBehind | None = ...,
         retry_revision: _builtins.int = ...,
@@ -2868,9 +2878,9 @@ class Service(_message.Message):
         kept_ports: _abc.Iterable[_builtins.int] | None = ...,
         has_remote_database: _builtins.bool = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -3359,6 +3369,8 @@ class Run(_message.Message):
     MESSAGE_FIELD_NUMBER: _builtins.int
     DUE_AT_FIELD_NUMBER: _builtins.int
     TOTAL_FIELD_NUMBER: _builtins.int
+    HAS_TIMED_OUT_FIELD_NUMBER: _builtins.int
+    IS_CUT_SHORT_FIELD_NUMBER: _builtins.int
     iteration: _builtins.int
     spec_version: _builtins.int
     started_at: _builtins.float
@@ -3367,6 +3379,9 @@ class Run(_message.Message):
     message: _builtins.str
     due_at: _builtins.float
     total: _builtins.int
+    has_timed_out: _builtins.bool
+    is_cut_short: _builtins.bool
+    """the next run was due before it could retry, and it had failed only once or twice"""
     def __init__(
         self,
         *,
@@ -3378,14 +3393,54 @@ class Run(_message.Message):
         message: _builtins.str = ...,
         due_at: _builtins.float = ...,
         total: _builtins.int = ...,
+        has_timed_out: _builtins.bool = ...,
+        is_cut_short: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_at", b"due_at", "ended_at", b"ended_at", "iteration", b"iteration", "message", b"message", "spec_version", b"spec_version", "started_at", b"started_at", "state", b"state", "total", b"total"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["due_at", b"due_at", "ended_at", b"ended_at", "has_timed_out", b"has_timed_out", "is_cut_short", b"is_cut_short", "iteration", b"iteration", "message", b"message", "spec_version", b"spec_version", "started_at", b"started_at", "state", b"state", "total", b"total"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___Run: _TypeAlias = Run  # noqa: Y015
+
+@_typing.final
+class RunSummary(_message.Message):
+    """The results of a job's ended runs."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    LAST_FIELD_NUMBER: _builtins.int
+    FAILURES_FIELD_NUMBER: _builtins.int
+    LAST_SUCCESS_AT_FIELD_NUMBER: _builtins.int
+    LONGEST_SUCCESS_S_FIELD_NUMBER: _builtins.int
+    REPLACED_SINCE_FIELD_NUMBER: _builtins.int
+    failures: _builtins.int
+    """failed runs since the last success"""
+    last_success_at: _builtins.float
+    longest_success_s: _builtins.float
+    replaced_since: _builtins.float
+    """the start of the first run that was replaced since `last`"""
+    @_builtins.property
+    def last(self) -> Global___Run:
+        """the latest that completed or failed"""
+
+    def __init__(
+        self,
+        *,
+        last: Global___Run | None = ...,
+        failures: _builtins.int = ...,
+        last_success_at: _builtins.float = ...,
+        longest_success_s: _builtins.float = ...,
+        replaced_since: _builtins.float = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["last", b"last"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["failures", b"failures", "last", b"last", "last_success_at", b"last_success_at", "longest_success_s", b"longest_success_s", "replaced_since", b"replaced_since"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RunSummary: _TypeAlias = RunSummary  # noqa: Y015
 
 @_typing.final
 class ScheduleStatus(_message.Message):

@@ -12,6 +12,7 @@ from swarmpy.cli.output.formats import is_default_table, list_options, show_list
 from swarmpy.cli.output.summaries import (
     format_published_ports,
     format_replicas,
+    format_restarts,
     image_or_command,
     image_or_command_header,
 )
@@ -22,6 +23,7 @@ from swarmpy.model.spec.labels import parse_label_filters
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.util.ids import short_id
+from swarmpy.util.units import human_duration
 
 if TYPE_CHECKING:
     from swarmpy.client import ListedService, ServiceFilter
@@ -56,8 +58,10 @@ def show_services(
         image_or_command_header(listed.service.spec.task for listed in found): "Image",
         "PORTS": "Ports",
     }
-    all_fields = not is_default_table(format_)
-    rows = [_row(listed, no_trunc=no_trunc, all_fields=all_fields) for listed in found]
+    if any(listed.service.spec.mode.schedule for listed in found):
+        columns |= {"LAST RESULT": "LastResult", "LAST SUCCESS": "LastSuccess"}
+    all_fields, now = not is_default_table(format_), session.now()
+    rows = [_row(listed, no_trunc=no_trunc, all_fields=all_fields) | _job_fields(listed, now) for listed in found]
     show_list(session, columns, rows, format_=format_, quiet=quiet)
 
 
@@ -73,6 +77,23 @@ def _row(listed: ListedService, *, no_trunc: bool, all_fields: bool) -> dict[str
         "Ports": format_published_ports(service),
     }
     return row | _extra_fields(service) | {"Restarts": listed.status.restarts} if all_fields else row
+
+
+def _job_fields(listed: ListedService, now: float) -> dict[str, str]:
+    service, restarts = listed.service, listed.status.restarts
+    if not service.spec.mode.kind.is_job:
+        return {"LastResult": "", "LastSuccess": ""}
+    results = service.run_summary
+    last = results.last
+    result = "none" if last is None else f"{enum_name(last.state)} {_ago(last.ended_at, now)}"
+    if restarts and service.runs and service.runs[-1].is_active:
+        result = f"retrying ({format_restarts(restarts)})"
+    success = _ago(results.last_success_at, now) if results.last_success_at else "none"
+    return {"LastResult": result, "LastSuccess": success}
+
+
+def _ago(at: float, now: float) -> str:
+    return f"{human_duration(max(0.0, now - at)).lower()} ago"
 
 
 def _extra_fields(service: Service) -> dict[str, Any]:

@@ -16,6 +16,7 @@ from swarmpy.model.states import ConcurrencyPolicy, ModeKind, enum_name
 MODE_FLAGS: Final = (
     Flag("replicas", "NUMBER", "Number of tasks; for a job, the number of completions (default: 1)"),
     Flag("max-concurrent", "NUMBER", "Maximum number of concurrent tasks of a replicated job, 0 for all (default: 0)"),
+    Flag("job-timeout", "DURATION", "Stop and fail a job's run after this long, with its retries (default: 0, never)"),
     Flag("schedule", "CRON", "Cron schedule of a job, such as '*/5 * * * *'; empty for none"),
     Flag(
         "schedule-concurrency",
@@ -31,6 +32,7 @@ _MODES_BY_FLAG: Final[Mapping[str, tuple[ModeKind, ...]]] = {
     "replicas": _REPLICATED_MODES,
     "replicas-max-per-node": _REPLICATED_MODES,
     "max-concurrent": (ModeKind.REPLICATED_JOB,),
+    "job-timeout": _JOB_MODES,
     "schedule": _JOB_MODES,
     **{f"schedule-{what}": _JOB_MODES for what in ("concurrency", "history-limit", "timezone")},
     **{
@@ -49,7 +51,7 @@ def initial_mode(flags: FlagValues) -> ServiceMode:
 
 
 def apply_mode_flags(mode: ServiceMode, flags: FlagValues) -> ServiceMode:
-    """Return `mode` with the replica, concurrency and schedule flags applied.
+    """Return `mode` with the replica, concurrency, timeout and schedule flags applied.
 
     Raises:
         click.UsageError: a flag is not valid for this mode.
@@ -66,6 +68,8 @@ def apply_mode_flags(mode: ServiceMode, flags: FlagValues) -> ServiceMode:
         mode = with_replicas(mode, replicas)
     if max_concurrent is not None:
         mode = msgspec.structs.replace(mode, max_concurrent=max_concurrent)
+    if (timeout_s := flags.duration_s("job-timeout")) is not None:
+        mode = msgspec.structs.replace(mode, timeout_s=timeout_s)
     return msgspec.structs.replace(mode, schedule=_apply_schedule_flags(mode.schedule, flags))
 
 

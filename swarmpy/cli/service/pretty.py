@@ -121,11 +121,14 @@ def _job_lines(service: Service, now: float) -> Iterator[str]:
         return
     if service.spec.mode.max_concurrent:
         yield _line("At a time", service.spec.mode.max_concurrent, 1)
+    if service.spec.mode.timeout_s:
+        yield _line("Timeout", units.format_duration(service.spec.mode.timeout_s), 1)
     schedule, table = service.spec.mode.schedule, service.timetable
     if schedule is not None:
         yield "Schedule:"
         yield _line("Cron", f"{schedule.cron} ({schedule.timezone or 'UTC'})", 1)
         yield _line("Next run", format_timestamp(table.next_at), 1)
+        yield _line("Last success", format_ago(service.run_summary.last_success_at, now).lower() or "none", 1)
         yield _line("Concurrency", enum_name(schedule.concurrency), 1)
         yield _line("Missed", f"{table.missed} ({table.message})" if table.message else table.missed, 1)
     if service.runs:

@@ -29,6 +29,7 @@ def parse_service_mode(keys: Keys, path: str, diagnostics: StackDiagnostics) -> 
     return replace_fields(
         with_replicas(ServiceMode(kind=kind or ModeKind.REPLICATED), 1 if replicas is None else replicas),
         max_concurrent=diagnostics.read(extension, "max_concurrent", f"{path}.x-swarmpy", values.integer()),
+        timeout_s=diagnostics.read(extension, "timeout", f"{path}.x-swarmpy", values.duration_s),
         schedule=_parse_schedule(extension, f"{path}.x-swarmpy", diagnostics),
     )
 
@@ -75,7 +76,8 @@ def _parse_schedule(extension: Keys, path: str, diagnostics: StackDiagnostics) -
         return None if cron is None else Schedule(cron=cron)
     keys, path = node.mapping, f"{path}.schedule"
     for name in keys.keys() - set(_SCHEDULE):
-        diagnostics.error(keys[name], f"{path}.{name}", f"is not a schedule key: use {', '.join(_SCHEDULE)}")
+        fix = "put it beside `schedule`" if name == "timeout" else f"use {', '.join(_SCHEDULE)}"
+        diagnostics.error(keys[name], f"{path}.{name}", f"is not a schedule key: {fix}")
     if "cron" not in keys:
         diagnostics.error(node, path, "needs cron, such as '*/5 * * * *'")
     return replace_fields(

@@ -53,6 +53,7 @@ class Condition(enum.StrEnum):
     DATA_HALF_INITIALIZED = "data_half_initialized"
     SERVICE_EXITED = "service_exited"
     JOB_FAILED = "job_failed"
+    JOB_STUCK = "job_stuck"
     JOB_BLOCKED = "job_blocked"
     CERTIFICATE_FAILED = "certificate_failed"
     DNS_PROVIDER_FAILED = "dns_provider_failed"

@@ -256,6 +256,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("max_concurrent", "--max-concurrent", "x-swarmpy.max_concurrent", "ReplicatedJob.MaxConcurrent", FREE, PUBLIC),
         Field("total_completions", "--replicas", "deploy.replicas", "ReplicatedJob.TotalCompletions", FREE, PUBLIC),
         Field("schedule", "--schedule", "x-swarmpy.schedule", "Schedule", FREE, PUBLIC, extension=True),
+        Field("timeout_s", "--job-timeout", "x-swarmpy.timeout", "Timeout", FREE, PUBLIC, level=13, extension=True),
     ),
     spec.Schedule: (
         Field("cron", "--schedule", ".", "Cron", FREE, PUBLIC),

@@ -284,7 +284,8 @@ class Schedule(Model, frozen=True):
 class ServiceMode(Model, frozen=True):
     """A service's mode and task count: `replicas` if it is replicated, `total_completions` for a replicated job.
 
-    `max_concurrent` limits how many tasks of a replicated job run at once; 0 is unlimited.
+    `max_concurrent` limits how many tasks of a replicated job run at once; 0 is unlimited. `timeout_s` limits how long
+    a job's run may last, with all its retries; 0 is unlimited.
     """
 
     kind: ModeKind = ModeKind.REPLICATED
@@ -292,6 +293,7 @@ class ServiceMode(Model, frozen=True):
     max_concurrent: int = 0
     total_completions: int = 0
     schedule: Schedule | None = None
+    timeout_s: float = 0.0
 
     @property
     def is_one_off(self) -> bool:

@@ -84,6 +84,9 @@ def _check_mode(spec: ServiceSpec) -> Iterator[Problem]:
         elif mode.kind is not ModeKind.REPLICATED_JOB and given:
             yield Problem(f"mode.{field}", f"applies only to replicated-job mode, not to {kind}: remove it")
     yield from _check_schedule(mode)
+    yield from check_duration("mode.timeout_s", mode.timeout_s)
+    if mode.timeout_s and not mode.kind.is_job:
+        yield Problem("mode.timeout_s", f"applies only to jobs, not to {kind} mode: remove it")
     if mode.kind.is_global and spec.task.placement.max_replicas:
         yield Problem("task.placement.max_replicas", f"{kind} mode runs one task on each eligible node: remove it")
     fixed = next((p for p in spec.endpoint.ports if p.mode is PublishMode.HOST and p.published), None)

@@ -37,6 +37,11 @@ def exited_on_its_own(task: Task) -> bool:
     return task.state.is_stopped and (task.desired_state <= TaskState.RUNNING or not task.desired_reason)
 
 
+def count_failed_attempts(newest: Task) -> int:
+    """Return how often a job's slot has failed in its run, given its newest task, which has not succeeded."""
+    return newest.total_restarts + exited_on_its_own(newest)
+
+
 def is_excused_loss(task: Task) -> bool:
     """Return whether a node has lost the task, as in a reboot. If it keeps doing so, the task may be the cause."""
     return task.status_reason == Reason.TASK_LOST and task.restarts < _MAX_EXCUSED_LOSSES

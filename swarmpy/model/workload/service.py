@@ -1,6 +1,7 @@
 """The stored service object: its spec, allocated endpoint and update status."""
 
 from collections.abc import Collection
+from typing import Self
 
 from msgspec.structs import replace
 
@@ -9,13 +10,13 @@ from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.model.spec.autoscaling import ScalingDecision
 from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
-from swarmpy.model.states import UpdateState
+from swarmpy.model.states import RunState, UpdateState
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mounts import is_kept_by_default, local_mounts, requires_its_node
 from swarmpy.model.storage.sent_directories import SentDirectory, with_sent_volumes
 from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.workload.hook import HookRun, HookState
-from swarmpy.model.workload.job import Run, ScheduleStatus
+from swarmpy.model.workload.job import Run, RunSummary, ScheduleStatus, summarize_runs
 from swarmpy.model.workload.rollout_status import RolloutRequest, RolloutStatus
 from swarmpy.model.workload.update_defaults import (
     omitted_paths,
@@ -141,6 +142,7 @@ class Service(Model, frozen=True):
         `kept_ports` (feature level 13; the target ports that the current version's tasks have beyond those of the spec,
             for routes that are moving to other services): whoever changes the task template.
         `hook_run` (the latest before-update hook): the leader's hook runner.
+        `earlier_runs` (feature level 13; the runs that have left `runs`): whoever starts a run.
         `endpoint`: the allocator.
         `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.
         `moves` (pending task moves), with the update status: the API and the leader's `rebalancer`; the orchestrator
@@ -199,6 +201,7 @@ class Service(Model, frozen=True):
     sent_directories: tuple[SentDirectory, ...] = ()
     kept_ports: tuple[int, ...] = ()
     has_remote_database: bool = False
+    earlier_runs: RunSummary = RunSummary()
 
     @property
     def at_most_one(self) -> bool:
@@ -339,6 +342,21 @@ class Service(Model, frozen=True):
     def iteration(self) -> int:
         """The number of a job's last run; 0 if there is none."""
         return self.runs[-1].iteration if self.runs else 0
+
+    @property
+    def run_summary(self) -> RunSummary:
+        """The results of all of a job's ended runs, including those that have left its history."""
+        return summarize_runs(self.earlier_runs, self.runs)
+
+    def with_runs(self, runs: tuple[Run, ...], *, summarizes: bool) -> Self:
+        """Return the job with a new history. With `summarizes`, runs that leave it are added to `earlier_runs`.
+
+        COMPAT(0.10.0): `summarizes` is false while a manager of 0.8.0 may lead.
+        """
+        kept = {run.iteration for run in runs}
+        ended = (replace(run, state=RunState.REPLACED) if run.is_active else run for run in self.runs)
+        dropped = (run for run in ended if summarizes and run.iteration not in kept)
+        return replace(self, runs=runs, earlier_runs=summarize_runs(self.earlier_runs, dropped))
 
     def run(self, iteration: int) -> Run | None:
         """Return the job run with this number, if it is still in the history."""

@@ -48,6 +48,7 @@ from swarmpy.manager.orchestrator.enforcer import ConstraintEnforcer
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.payloads import SecretAndConfigDataReaper
 from swarmpy.manager.orchestrator.reaper import TaskReaper
+from swarmpy.manager.orchestrator.schedules import CronScheduler
 from swarmpy.manager.policy.halt import check_not_halted
 from swarmpy.manager.reboots.loop import RebootRunner
 from swarmpy.manager.recovery.history import HistoryMonitor
@@ -182,6 +183,7 @@ class SimulatedCluster:
                 is_failing_requests=self.failing_services.__contains__,
             ),
             ConstraintEnforcer(store),
+            CronScheduler(store, clock),
             RebootRunner(store, self.raft, clock, self._order_reboot),
             UpgradeRunner(store, self.raft, clock, Path(), self.installations.connect),
             ImageReplicator(store, clock, self.installations.hold),

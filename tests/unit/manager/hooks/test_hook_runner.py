@@ -136,6 +136,17 @@ async def test_new_leaders_continue_the_same_run():
             assert s.web.hook_run.last_lines == (f"output of {task.id}",)
 
 
+@pytest.mark.parametrize("jump_s", [3600.0, -3600.0])
+async def test_a_jump_of_the_wall_clock_does_not_change_the_timeout(jump_s):
+    async with swarm() as s, s.leader():
+        await s.update(spec(2))
+        s.clock.shift_wall_clock(jump_s)
+        await s.wait(HOOK.timeout_s - 5)
+        assert s.web.hook_state is HookState.RUNNING
+        await s.wait(10)
+        assert s.web.hook_run.message == "the before-update command did not finish within 1m0s"
+
+
 async def test_a_failure_touches_no_task_and_is_kept_in_the_history():
     async with swarm() as s, s.leader():
         before = s.tasks(s.web.id)
