@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
@@ -15,7 +16,6 @@ from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import DEFAULT_MESH_PORT, MeshImpact, MeshPhase, MeshSpec
 from swarmpy.model.reports.operation import Operation, OperationKind
-from swarmpy.util.clock import SystemClock
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -83,10 +83,9 @@ def _decline(session: Session, cluster: Cluster, *, asks: bool, detach: bool) ->
 
 
 async def _wait_until_off(session: Session, client: Client) -> None:
-    follower, clock = ProgressFollower(session), SystemClock()
-    deadline_s = clock.monotonic() + _LEAVE_TIMEOUT_S
+    follower, deadline_s = ProgressFollower(session), time.monotonic() + _LEAVE_TIMEOUT_S
     while any(node.mesh or node.uses_mesh_device for node in await follower.poll(client.nodes.list)):
-        if clock.monotonic() > deadline_s:
+        if time.monotonic() > deadline_s:
             raise precondition("the mesh is turned off, but the node still uses it: see `swarmpy info` there")
 
 
