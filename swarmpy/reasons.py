@@ -49,6 +49,7 @@ class Reason(enum.StrEnum):
     OUT_OF_PROCESSES = "out_of_processes"
     UNHEALTHY = "unhealthy"
     NOT_HEALTHY_YET = "not_healthy_yet"  # the health check fails, and has not passed since the start
+    CHECK_PROGRAM_MISSING = "check_program_missing"  # the task lacks a program that its health check needs
     LISTENS_ELSEWHERE = "listens_elsewhere"
     AWAITS_EXPOSED_PORT = "awaits_exposed_port"
     SMOKE_TEST_FAILED = "smoke_test_failed"

@@ -333,6 +333,7 @@ PURE: Final = (
     "worker/dataplane/dns/zone.py",
     "worker/health/probe.py",
     "worker/health/port_wait.py",
+    "worker/health/programs.py",
     "worker/logs/context.py",
     "worker/logs/matching.py",
     "worker/logs/retention.py",

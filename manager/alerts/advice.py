@@ -201,6 +201,8 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
         if service.spec.restart.condition is RestartCondition.NONE and task.state >= TaskState.STARTING:
             return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"{fix}, or run {restart}")
         return IssueAdvice(cause, f"{fix}, or add a node that can run {name}")
+    if task.lacks_check_program:
+        return for_missing_check_program(service, task)
     if task.is_unhealthy:
         return _for_unhealthy_task(service, task)
     if task.is_wanted and not task.node_id and (task.pending_reason or service.allocation_problem):
@@ -241,6 +243,14 @@ def _for_unhealthy_task(service: Service, task: Task) -> IssueAdvice:
         )
     restart = remedies.restart(service.name)
     return IssueAdvice(f"{cause} ({fate}{traffic})", f"{fix}; if the task hangs, run {restart.quoted}", (restart,))
+
+
+def for_missing_check_program(service: Service, task: Task) -> IssueAdvice:
+    traffic = "gets traffic while no replica is healthy" if task.is_last_resort else "gets no traffic"
+    return IssueAdvice(
+        f"task {_task_name(service, task)} keeps running, and {traffic}: {_quote(task.message)}",
+        f"correct the image or the health check, and {'deploy again' if service.stack else 'update the service'}",
+    )
 
 
 def for_pending_task(service: Service, task: Task) -> IssueAdvice:

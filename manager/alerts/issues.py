@@ -461,10 +461,21 @@ def _check_replicas(
         yield from (Condition.REPEATED_CRASHES, Condition.REPEATED_OOM_KILLS)
     else:
         yield from _check_failure_patterns(service, tasks, now)
+    yield from _check_health_checks(service, tasks, down)
     partly_closed = (task for task in tasks if task.closed_ports and task.is_endpoint and not task.serves_no_port)
     if warned := next(partly_closed, None):
         summary = "does not listen on a published port"
         yield _IssueDetails(Condition.PORT_CLOSED, Severity.WARNING, summary, advice.for_closed_ports(service, warned))
+
+
+def _check_health_checks(service: Service, tasks: Collection[Task], down: Mapping[str, Node]) -> _Checks:
+    # The cheap test comes first, because this loop sees every task of the cluster.
+    noted = [task for task in tasks if (task.status_reason or not task.ready) and task.is_wanted]
+    if task := next((task for task in noted if task.lacks_check_program and task.node_id not in down), None):
+        summary, found = "has a health check that cannot run", advice.for_missing_check_program(service, task)
+        yield _IssueDetails(Condition.CHECK_PROGRAM_MISSING, Severity.WARNING, summary, found)
+    elif any(not task.ready_since or task.lacks_check_program for task in noted):  # a new task may lack it too
+        yield Condition.CHECK_PROGRAM_MISSING
 
 
 def _check_failure_patterns(service: Service, tasks: Collection[Task], now: float) -> _Checks:

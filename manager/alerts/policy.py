@@ -21,6 +21,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.STATS_MISSING: 300.0 - STATS_GRACE_S,
     Condition.REPLICAS_MISSING: 120.0,
     Condition.CONFIRMATION_AWAITED: 30.0,  # a brief network outage should not alert an admin
+    Condition.CHECK_PROGRAM_MISSING: 0.0,
     Condition.REPEATED_CRASHES: 0.0,
     Condition.REPEATED_OOM_KILLS: 0.0,
     Condition.SERVER_ERRORS: 0.0,

@@ -261,7 +261,8 @@ def is_ready(state: DeployState, service: Service) -> bool:
     tasks = [task for task in view.find(TASKS, "service_id", service.id) if task.is_wanted]
     counts = count_tasks(service, tasks, lambda node_id: view.get(NODES, node_id), lambda: view.all(NODES))
     is_current = all(task.spec_version == service.spec_version and not task.is_initializing for task in tasks)
-    return is_current and counts.ready >= counts.desired and not service.update_status.state.is_paused
+    is_checked = not any(task.lacks_check_program for task in tasks)
+    return is_current and is_checked and counts.ready >= counts.desired and not service.update_status.state.is_paused
 
 
 def _awaits_user(service: Service | None) -> bool:

@@ -112,7 +112,9 @@ class CanarySlots:
             return "no canary can start: no node with a task meets the new placement; update without a canary"
         if self._crashed and len(self._crashed) / len(self) > service.spec.update.max_failure_ratio:
             task = self._crashed[min(self._crashed)]
-            problem = task.readiness_problem or loopback_problem(service, task)
+            problem = (
+                task.message if task.lacks_check_program else task.readiness_problem or loopback_problem(service, task)
+            )
             detail = problem if task.is_wanted else task.error or task.message
             return _with_detail(f"canary task {task.id} failed", detail)
         deadline_s = progress_deadline_s(service)

@@ -12,17 +12,20 @@ from typing import Final
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
+from swarmpy.reasons import Reason
 
 _TRIES_PER_NODE: Final = 5
 """A global service's slots take turns, since a successor may fail only because of the node that it is pinned to."""
 _PREPARATION_S: Final = 60.0
 """How long the other slots wait for a task that cannot be scheduled or prepared."""
+_NOT_PASSED: Final = (Reason.NOT_HEALTHY_YET, Reason.CHECK_PROGRAM_MISSING)
 _EXITS: Final = (TaskState.COMPLETE, TaskState.FAILED, TaskState.REJECTED)
 
 
 def has_healthy_status(task: Task) -> bool:
-    """Return whether a task passes its health check, whether or not it is ready. It is STARTING until it first does."""
-    return task.state is TaskState.RUNNING and not task.is_unhealthy and not task.is_last_resort
+    """Return whether a task passes its health check, whether or not it is ready."""
+    has_passed = task.state is TaskState.RUNNING and task.status_reason not in _NOT_PASSED
+    return has_passed and not task.is_unhealthy and not task.is_last_resort
 
 
 def find_trial_slot(

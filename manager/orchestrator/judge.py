@@ -209,6 +209,8 @@ def _is_updating(service: Service) -> bool:
 
 def _advice(service: Service, reason: str = "") -> str:
     retry = "deploy again" if service.stack else "update the service"
+    if reason == Reason.CHECK_PROGRAM_MISSING:  # the cause names the fix
+        return f"then {retry}"
     if reason == Reason.IMAGE_NOT_FOUND:  # no task has started, so there is no log
         return f"correct the image and {retry}"
     return f"see `swarmpy service logs {shlex.quote(service.name)}`, fix the cause and {retry}"
@@ -483,9 +485,11 @@ def judge_symptom(context: ServiceContext, task: Task) -> Finding:
     """Judge a running task that fails its smoke test, or listens on another port or address than its predecessor.
 
     Any other task that is not ready may only be slow, so it gets the full progress deadline. If the user has set a
-    deadline, every task gets that.
+    deadline, every task gets that, unless its node has given up waiting for the program of its health check.
     """
     service, proof = context.service, context.proof
+    if task.lacks_check_program and not (is_rollback(service) and task.ready):  # a rollback only has to serve
+        return Finding(VerdictState.BAD, Reason.CHECK_PROGRAM_MISSING, task.message, task)
     if not proof.looks_broken(task) or service.spec.release.deadline_s:
         return _PENDING
     is_elsewhere = proof.listens_elsewhere(task)
@@ -555,7 +559,12 @@ def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -
         return REGRESSION_HINT
     # A single replica that fails while its predecessor runs suggests a lock conflict.
     has_other_cause = failed.status_reason in (*COMMAND_REASONS, Reason.LISTENS_ELSEWHERE)
-    if has_other_cause or failed.state is TaskState.REJECTED or context.proof.loopback_problem(failed):
+    if (
+        has_other_cause
+        or failed.lacks_check_program
+        or failed.state is TaskState.REJECTED
+        or context.proof.loopback_problem(failed)
+    ):
         return ""
     overlaps = any(task.is_endpoint and task.spec_version != failed.spec_version for task in tasks)
     if not overlaps or service.desired_replicas != 1 or is_rollback(service):

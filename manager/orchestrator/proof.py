@@ -161,6 +161,8 @@ class VersionProof:
 
     def is_working(self, task: Task) -> bool:
         """Return whether a task is ready, and can replace one of the previous version."""
+        if task.lacks_check_program and self._is_needed and not self._is_old(task) and self._last_old_task_id:
+            return False
         return task.is_endpoint and not self.lost_ports(task) and not self.loopback_problem(task)
 
     def proves_at(self, task: Task) -> float:

@@ -66,6 +66,8 @@ class QuoteMasker:
             status = replace(status, error=self._mask_error(view, task, status))
         if (history := status.local_restarts) is not None:
             status = replace(status, local_restarts=replace(history, error=self._mask_error(view, task, history)))
+        if status.reason == Reason.CHECK_PROGRAM_MISSING:  # the program's name is a word of the check
+            status = replace(status, message=self.mask(view, task, status.message))
         # Any other text of a task that is not running is the node's own error. While ports are closed, it names them.
         fails_check = status.reason in (Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY)
         if status.not_ready_reason and (fails_check or (status.state is TaskState.RUNNING and not status.closed_ports)):

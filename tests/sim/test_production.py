@@ -22,6 +22,7 @@ from tests.sim.production.simulation import (
     FIRST_PROGRAM_SEED,
     FIRST_STACK_SEED,
     HEALTH_SEEDS,
+    MISSING_PROGRAM_SEEDS,
     SICK_SEEDS,
     run_seed,
 )
@@ -42,6 +43,7 @@ FIXED_SEEDS = (
     *DIRECTORY_BACKUP_SEEDS[:2],
     *COPY_SEEDS[:6],
     *HEALTH_SEEDS[:4],
+    *MISSING_PROGRAM_SEEDS[:3],
     *SICK_SEEDS[:3],
     *REGRESSION_SEEDS,
 )
@@ -52,6 +54,7 @@ SOAK_SEEDS = (
     *DIRECTORY_BACKUP_SEEDS[:50],
     *COPY_SEEDS[:100],
     *HEALTH_SEEDS[:100],
+    *MISSING_PROGRAM_SEEDS[:50],
     *SICK_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )

@@ -36,7 +36,7 @@ from swarmpy.worker.logs.store import LogStore, TaskLog
 from swarmpy.worker.machine.listening_ports import listeners, listeners_in_session, ports_in_session
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.network.attachment import Attachment
-from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
+from swarmpy.worker.secrets.files import FileReader, TaskSecretAndConfigFiles
 from swarmpy.worker.taskhost.client import ExecRequest, StartRequest, TaskExit
 
 MAX_CONCURRENT_PROBES: Final = 32
@@ -99,7 +99,7 @@ class ProcessExecutor:
         owner = (identity.uid, identity.gid or 0) if identity.uid is not None else None
         await run_disk_write(self._create_files, assignment.id, owner)
         self._open_log(assignment)
-        await self._files.provide(assignment, owner)
+        await self._files.provide(assignment, owner, FileReader(identity.uid or 0, identity.gid or 0, identity.groups))
         self._cgroups.create(assignment.id, assignment.version.task.limits)
         if held:
             self._ports.mark_allocated(held)

@@ -10,6 +10,7 @@ from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.workload.check_context import CheckContext
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult
+from swarmpy.worker.health.programs import blocking_program, find_alternatives, lookup_command
 
 
 class CheckRunner:
@@ -20,6 +21,9 @@ class CheckRunner:
 
     A command such as `curl http://web:8000` reaches an old task during an update. So its first success counts only if
     the new task listens too.
+
+    When a service task's command fails, its programs are looked up in the task. If they exist, that is not repeated
+    until the check has passed.
     """
 
     def __init__(
@@ -30,17 +34,34 @@ class CheckRunner:
     ) -> None:
         self._check, self._probe, self._context = check, probe, context
         self._passed: HealthCheckConfig | None = None
+        self._has_programs = False
 
     async def run(self) -> ProbeResult:
         context = self._context() or CheckContext()
         if self._check.kind is HealthCheckKind.HTTP:
             return await self._try_hosts(context.origins or ("http://localhost",))
         result = await self._probe(self._check)
+        if result.passed:
+            self._has_programs = False
+        elif self._check.argv and self._context() and (program := await self._find_missing_program(result)):
+            return replace(result, output=_describe_missing(program), missing_program=program)
         if result.passed and self._passed is None:
             if self._check.argv and (problem := await self._listener_problem(context.previous_ports)):
                 return ProbeResult(False, problem)
             self._passed = self._check
         return result
+
+    async def _find_missing_program(self, failed: ProbeResult) -> str:
+        if failed.missing_program or failed.code == TIMED_OUT or (self._has_programs and failed.code is not None):
+            return failed.missing_program
+        argv = self._check.argv
+        alternatives = [[argv[0]]] if failed.code is None else find_alternatives(argv)
+        if not (command := lookup_command(argv, alternatives)):
+            return ""
+        found = await self._probe(replace(self._check, argv=command))
+        program = blocking_program(alternatives, found.output.splitlines()) if found.passed else ""
+        self._has_programs = found.passed and failed.code is not None and not program
+        return program
 
     async def _try_hosts(self, origins: Sequence[str]) -> ProbeResult:
         plain = self._check
@@ -73,6 +94,13 @@ class CheckRunner:
             f"the check passes, but may have reached another task: this one does not listen on port {ports[0].port}, "
             "unlike the previous version; if that is intended, add --allow-regressions"
         )
+
+
+def _describe_missing(program: str) -> str:
+    return (
+        f"the check cannot run, because the program {program!r} is missing or not executable; add it to the image, or "
+        'use a check that needs no program: `test: [HTTP, ":PORT/PATH"]` in a stack file, or --health-http'
+    )
 
 
 def _for_origin(check: HealthCheckConfig, origin: str) -> HealthCheckConfig:

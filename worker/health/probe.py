@@ -35,7 +35,7 @@ class ProbeResult:
     have no listener, and `listeners` has the task's listening sockets if the check had `explain` set. `is_unanswered`
     means that an HTTP request timed out, or that its connection was refused or closed before any response.
     `is_nodes_fault` means that the node, rather than the task, kept the check from running. `location` is the target of
-    a redirect, if the check asked for it.
+    a redirect, if the check asked for it. `missing_program` is a program that the check needs and the task lacks.
     """
 
     passed: bool
@@ -49,6 +49,7 @@ class ProbeResult:
     is_unanswered: bool = False
     is_nodes_fault: bool = False
     location: str = ""
+    missing_program: str = ""
 
     @property
     def exit_code(self) -> int:

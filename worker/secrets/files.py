@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import stat
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 from weakref import WeakValueDictionary
 
 import grpc.aio
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import payloads_pb2 as pb
 from swarmpy.api.v1 import payloads_pb2_grpc
@@ -28,6 +30,24 @@ from swarmpy.worker.templates import expand
 FetchPayload = Callable[[str], Awaitable[bytes]]
 
 
+class FileReader(NamedTuple):
+    """The user and the groups that a task runs with."""
+
+    uid: int = 0
+    gid: int = 0
+    groups: tuple[int, ...] = ()
+
+    def with_access(self, reference: FileReference) -> FileReference:
+        """Return the reference with this user as its owner, if the default owner would lock the user out."""
+        readable = stat.S_IROTH | (stat.S_IRGRP if 0 in (self.gid, *self.groups) else 0)
+        if not self.uid or reference.mode & readable or (reference.uid, reference.gid) != ("0", "0"):
+            return reference
+        return replace(reference, uid=str(self.uid), gid=str(self.gid))
+
+
+_ROOT: Final = FileReader()
+
+
 class TaskSecretAndConfigFiles:
     """The secrets and configs of all tasks of a node."""
 
@@ -44,12 +64,15 @@ class TaskSecretAndConfigFiles:
         self._node = node
         self._locks: Final[WeakValueDictionary[str, asyncio.Lock]] = WeakValueDictionary()
 
-    async def provide(self, assignment: Assignment, owner: tuple[int, int] | None = None) -> dict[str, Path]:
+    async def provide(
+        self, assignment: Assignment, owner: tuple[int, int] | None = None, reader: FileReader = _ROOT
+    ) -> dict[str, Path]:
         """Create a task's secret and config files. Return the host path of each, keyed by its path in the task.
 
         Args:
             owner: the uid and gid of a task that runs without a container. It becomes the owner of the task's
                 directory.
+            reader: the user that the task runs as.
 
         Raises:
             SwarmError: UNAVAILABLE if no manager responds; RESOURCE_EXHAUSTED if there is no space; INVALID_ARGUMENT if
@@ -57,7 +80,7 @@ class TaskSecretAndConfigFiles:
         """
         files: dict[str, Path] = {}
         container = assignment.version.task.container
-        wanted = mounted_files(container)
+        wanted = [(target, reader.with_access(reference)) for target, reference in mounted_files(container)]
         if file_references(container):
             await self._store.create_mount_point()
             self._store.create_task_directory(assignment.id, owner)

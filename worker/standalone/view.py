@@ -161,7 +161,10 @@ def container_health(
         return HealthState.UNHEALTHY, ""
     if status is not None and status.reason == Reason.UNHEALTHY:
         return HealthState.UNHEALTHY, status.not_ready_reason.removeprefix(UNHEALTHY_PREFIX)
-    return HealthState.HEALTHY if passes else HealthState.STARTING, ""
+    if status is not None and status.reason == Reason.CHECK_PROGRAM_MISSING:
+        return HealthState.UNHEALTHY, status.message
+    is_starting = not passes or (status is not None and status.reason == Reason.NOT_HEALTHY_YET)
+    return HealthState.STARTING if is_starting else HealthState.HEALTHY, ""
 
 
 def service_container_view(task: Assignment, status: TaskStatus, details: RuntimeDetails) -> Container:

@@ -9,12 +9,13 @@ from typing import Final, NamedTuple
 from swarmpy.model.networking.endpoints import HostPort, SmokeTest, TargetPort
 from swarmpy.model.spec.container import CheckResult, HealthState
 from swarmpy.model.states import HealthAction
-from swarmpy.model.workload.health_policy import HealthDecision
+from swarmpy.model.workload.health_policy import HealthDecision, MissingProgramDecision
 from swarmpy.model.workload.smoke_test import SLOW_START_STATUSES
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.health.checks import HealthCheckConfig
 
 MAX_CHECK_RESULTS: Final = 5
+NOT_HEALTHY_PREFIX: Final = "not healthy yet: "
 
 
 @dataclass(slots=True)
@@ -48,6 +49,14 @@ class HealthFailure(NamedTuple):
     decision: HealthDecision
 
 
+class MissingProgram(NamedTuple):
+    """A health check that has lacked its program since the monotonic time `since_s`, and the resulting decision."""
+
+    problem: str
+    since_s: float
+    decision: MissingProgramDecision
+
+
 @dataclass(slots=True)
 class TaskHealth:
     """The findings of a task's health check, readiness check, port probes and smoke test."""
@@ -55,6 +64,7 @@ class TaskHealth:
     log: HealthLog = field(default_factory=HealthLog)
     has_passed: bool = False  # the health check has passed once, or there is none
     failure: HealthFailure | None = None  # set while the task is unhealthy
+    missing: MissingProgram | None = None  # set while the task lacks the health check's program
     node_fault: str = ""  # why the node could not run the current health check
     obstacle: str = ""  # set while the node has been unable to run the health check for long
     ready: bool = False  # the readiness check passes, or there is none
@@ -76,6 +86,11 @@ class TaskHealth:
         """Whether the task keeps running although its health check fails or cannot run."""
         return bool(self.obstacle) if self.failure is None else not self.failure.decision.stops_task
 
+    @property
+    def is_unchecked(self) -> bool:
+        """Whether the task no longer waits for the missing program of its health check."""
+        return self.missing is not None and self.missing.decision.is_overdue
+
     def record_readiness(self, verdict: HealthState, output: str) -> None:
         """Record the verdict of the readiness check, or of the port probes that stand in for it."""
         self.ready = verdict is HealthState.HEALTHY
@@ -86,6 +101,8 @@ class TaskHealth:
         if self.failure is not None:
             problem = UNHEALTHY_PREFIX + self.failure.output
             return Readiness(False, "running", problem, Reason.UNHEALTHY.value, (), *self.failure.decision)
+        if self.missing is not None and (self.is_unchecked or not self.has_passed):
+            return self._without_program(self.missing)
         ready = self.ready and self.has_passed and not (self.awaits_smoke_test or self.smoke_test_failure)
         problem = "" if ready else self.not_ready_reason or "waiting for the first readiness check"
         message, reason = "running", Reason.NONE if ready else self.reason
@@ -104,3 +121,13 @@ class TaskHealth:
             reason = Reason.AWAITS_EXPOSED_PORT if self.may_still_open else Reason.LISTENS_ELSEWHERE
             problem = problem and f"{problem}; {message}"
         return Readiness(ready, message, problem, reason.value, closed_ports)
+
+    def _without_program(self, missing: MissingProgram) -> Readiness:
+        """Once the program is overdue, a last resort is ready, so that drains and rollbacks do not wait for ever."""
+        serves, reason = missing.decision.is_last_resort and self.ready, Reason.CHECK_PROGRAM_MISSING.value
+        if not missing.decision.is_overdue:
+            problem = NOT_HEALTHY_PREFIX + missing.problem
+            return Readiness(False, "running", problem, Reason.NOT_HEALTHY_YET.value, is_last_resort=serves)
+        if not serves:
+            return Readiness(False, missing.problem, missing.problem, reason)
+        return Readiness(True, missing.problem, "", reason, self.closed_ports, is_last_resort=True)

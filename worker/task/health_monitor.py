@@ -15,7 +15,12 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import CheckResult, HealthState
 from swarmpy.model.states import HealthAction, TaskState
-from swarmpy.model.workload.health_policy import admits_other_tasks, decide_unhealthy, recovery_time_s
+from swarmpy.model.workload.health_policy import (
+    admits_other_tasks,
+    decide_missing_program,
+    decide_unhealthy,
+    recovery_time_s,
+)
 from swarmpy.reasons import Reason
 from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
@@ -23,7 +28,7 @@ from swarmpy.worker.health.check_runner import CheckRunner
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import HealthCheckStateMachine, OutputThrottle, ProbeResult, run_probe_loop
 from swarmpy.worker.task.error_boundary import error_boundary
-from swarmpy.worker.task.health import HealthFailure
+from swarmpy.worker.task.health import NOT_HEALTHY_PREFIX, HealthFailure, MissingProgram
 from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.port_monitor import PortMonitor
@@ -136,14 +141,18 @@ class HealthMonitor:
             result, now_s = await self._check_health(tracked, check, runner), clock.monotonic()
             recovery_s = recovery_time_s(tracked.assignment.health, tracked.status.missed_deadlines, allowed_s)
             is_recovering = not health.has_passed and now_s < started_s + recovery_s
-            machine.is_lenient = is_recovering or tracked.is_in_first_start(clock.now())
+            is_recovering = is_recovering or tracked.is_in_first_start(clock.now())
+            health.missing = await self._assess_missing(tracked, result, allowed_s, is_recovering=is_recovering)
+            machine.is_lenient = is_recovering or health.missing is not None
             machine.record(result, now_s)
             health.log.failures, output = machine.failures, outputs.choose(machine.verdict, machine.output, now_s)
             if not health.has_passed and not result.passed:
                 self._admit_other_tasks(tracked, check, now_s - started_s, has_readiness=has_readiness)
             if health.failure is None or not self._contact.is_lost:
                 attended_s = now_s
-            if machine.verdict is HealthState.UNHEALTHY:
+            if health.is_unchecked:
+                health.failure, machine.next_probe_s = None, now_s + check.interval_s
+            elif machine.verdict is HealthState.UNHEALTHY and health.missing is None:
                 decision = decide_unhealthy(
                     tracked.assignment.health,
                     has_passed=health.has_passed and not health.awaits_smoke_test,
@@ -154,7 +163,30 @@ class HealthMonitor:
                 if decision.action is HealthAction.REPLACE and health.failure is None:
                     await self._operations.report_kept_files(tracked)  # a successor that needs them must wait
                 self._on_unhealthy(tracked, HealthFailure(output or "the health check failed", decision))
-            self._on_health_verdict(tracked, machine.verdict, output)
+            self._on_health_verdict(tracked, HealthState.UNHEALTHY if health.is_unchecked else machine.verdict, output)
+
+    async def _assess_missing(
+        self, tracked: TrackedTask, result: ProbeResult, allowed_s: float, *, is_recovering: bool
+    ) -> MissingProgram | None:
+        """Return the state of a task that lacks its check's program; None if the result is an ordinary one."""
+        health, policy, now_s = tracked.health, tracked.assignment.health, self._clock.monotonic()
+        if not result.missing_program or policy is None or not policy.tolerates_missing_program:
+            return None
+        known = health.missing
+        is_listening = health.has_passed or (known is not None and known.decision.is_last_resort)
+        if not is_listening and health.port_check is not None and health.port_check.ports:
+            is_listening = bool((await self._prober.probe(tracked, health.port_check)).listening)
+        elif not is_listening:
+            is_listening = tracked.status.has_listened
+        since_s = now_s if known is None else known.since_s
+        decision = decide_missing_program(
+            policy,
+            missing_s=now_s - since_s,
+            allowed_s=allowed_s,
+            is_listening=is_listening,
+            is_recovering=is_recovering and not health.is_unchecked,
+        )
+        return MissingProgram(result.output, since_s, decision)
 
     def _admit_other_tasks(
         self, tracked: TrackedTask, check: HealthCheckConfig, uptime_s: float, *, has_readiness: bool
@@ -211,7 +243,7 @@ class HealthMonitor:
         Those checks may have used only loopback, so they do not prove that the ports are reachable.
         """
         check = tracked.health.port_check
-        if check is not None and tracked.health.has_passed and tracked.health.ready:
+        if check is not None and (tracked.health.has_passed or tracked.health.is_unchecked) and tracked.health.ready:
             tracked.health.port_check = None
             self._spawn(tracked, self._ports.report_closed_ports(tracked, check))
 
@@ -231,7 +263,7 @@ class HealthMonitor:
             if tracked.status.missed_deadlines:
                 self._operations.publish(tracked, missed_deadlines=0)
         elif verdict is HealthState.STARTING:
-            health.not_ready_reason, health.reason = f"not healthy yet: {output}", Reason.NOT_HEALTHY_YET
+            health.not_ready_reason, health.reason = NOT_HEALTHY_PREFIX + output, Reason.NOT_HEALTHY_YET
             self._publish_slow_start(tracked)
         self._publish(tracked)
         if verdict is not before:
@@ -252,7 +284,9 @@ class HealthMonitor:
     def _publish(self, tracked: TrackedTask) -> None:
         if tracked.process is not Process.RUNNING:
             return
-        if tracked.status.state == TaskState.RUNNING or (tracked.assignment.local and tracked.health.failure):
+        missing = tracked.health.missing
+        skips_check = any(missing.decision) if missing else tracked.assignment.local and tracked.health.failure
+        if tracked.status.state == TaskState.RUNNING or skips_check:
             self._operations.publish_running(tracked)
         elif tracked.health.failure is not None and tracked.assignment.health is not None:
             found = tracked.health.readiness(tracked.status.http_status)

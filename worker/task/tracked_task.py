@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import enum
+import math
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 
@@ -11,13 +12,13 @@ import msgspec
 
 from swarmpy.model import old_formats
 from swarmpy.model.states import FileFate, Runtime, TaskState, enum_name
-from swarmpy.model.workload.health_policy import HealthDecision
+from swarmpy.model.workload.health_policy import UNCHECKED_TRAFFIC_AFTER_S, HealthDecision, MissingProgramDecision
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
-from swarmpy.worker.task.health import HealthFailure, HealthLog, TaskHealth
+from swarmpy.worker.task.health import NOT_HEALTHY_PREFIX, HealthFailure, HealthLog, MissingProgram, TaskHealth
 from swarmpy.worker.task.journal import PendingRestart, TaskRecord
 from swarmpy.worker.task.outcome import Eviction
 from swarmpy.worker.task.state import Process, TaskStepInputs
@@ -237,7 +238,7 @@ def recover_task(
     tracked.restart.request = UserRequest.STOP if record.is_interrupted else UserRequest.NONE
     tracked.was_discoverable = status.ready or bool(status.closed_ports) or status.is_last_resort
     tracked.withdrawn_s = now_s if tracked.is_withdrawn else None
-    tracked.health = _recover_health(record, status)
+    tracked.health = _recover_health(record, status, now_s)
     if record.status.state.is_stopped:
         tracked.process = Process.EXITED
         tracked.has_ports = False
@@ -257,12 +258,20 @@ def recover_task(
     return tracked
 
 
-def _recover_health(record: TaskRecord, status: TaskStatus) -> TaskHealth:
+def _recover_health(record: TaskRecord, status: TaskStatus, now_s: float) -> TaskHealth:
     log = HealthLog(record.checks, record.failed_checks)
     health = TaskHealth(log, ready=status.ready, closed_ports=status.closed_ports)
-    health.has_passed = status.state == TaskState.RUNNING and not record.is_restarting
+    is_unproven = status.reason in (Reason.NOT_HEALTHY_YET, Reason.CHECK_PROGRAM_MISSING)
+    health.has_passed = status.state == TaskState.RUNNING and not (record.is_restarting or is_unproven)
     if not (decision := HealthDecision(status.health_action, status.is_last_resort)).stops_task:
         health.failure = HealthFailure(status.not_ready_reason.removeprefix(UNHEALTHY_PREFIX), decision)
+    elif status.reason == Reason.CHECK_PROGRAM_MISSING:
+        overdue = MissingProgramDecision(is_overdue=True, is_last_resort=status.is_last_resort)
+        health.missing = MissingProgram(status.message, -math.inf, overdue)
+    elif is_unproven and status.is_last_resort and status.state == TaskState.RUNNING:
+        problem = status.not_ready_reason.removeprefix(NOT_HEALTHY_PREFIX)
+        serving = MissingProgramDecision(is_last_resort=True)
+        health.missing = MissingProgram(problem, now_s - UNCHECKED_TRAFFIC_AFTER_S, serving)
     elif status.is_last_resort and status.ready:
         health.obstacle = status.message
     elif health.has_passed:  # before RUNNING, `not_ready_reason` describes a start delay

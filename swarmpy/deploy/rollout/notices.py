@@ -4,7 +4,7 @@ Every task start passes through states that are problems only if they last: noth
 responds with 502 until its backends are up. If such a state does last, the managers usually end the rollout within a
 minute, with an error that gives the cause. So the live row on a terminal shows a problem early, but a permanent line is
 printed only if no such error is expected: the task cannot start at all, or the problem has outlasted the managers'
-usual timeouts.
+usual timeouts. A health check's output is printed at once, since a check may be allowed to fail for many minutes.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ UNDECIDED_AFTER_S: Final = 90.0
 """How long the problem of a started task must last before it is printed, together with the task's log."""
 MAX_NOTICES: Final = 12
 """The limit on notices per rollout. Errors that contain a time or an ID never repeat, so each would be printed."""
+MAX_CHECK_OUTPUTS: Final = 3
 
 
 @dataclass(frozen=True)
@@ -46,6 +47,7 @@ class _Kind(enum.Enum):
     EXITED = enum.auto()
     BROKEN = enum.auto()
     SLOW = enum.auto()
+    CHECK_FAILS = enum.auto()
 
 
 _Key = tuple[_Kind, str, str]
@@ -79,6 +81,7 @@ class NoticeTracker:
     def __init__(self) -> None:
         self._since_s: dict[_Key, float] = {}
         self._reported: set[str] = set()
+        self._check_outputs: set[str] = set()
         self.problem = ""
 
     def update(self, rollout: Rollout, now_s: float) -> list[Notice]:
@@ -88,7 +91,12 @@ class NoticeTracker:
         self.problem, notices = "", []
         for problem in problems:
             waited_s = now_s - self._since_s[problem.key]
-            if waited_s >= (SLOW_AFTER_S if problem.kind is _Kind.SLOW else BLOCKED_AFTER_S):
+            if problem.kind is _Kind.CHECK_FAILS:  # the node has already left out the first seconds
+                self.problem = self.problem or problem.text
+                if problem.text not in self._check_outputs and len(self._check_outputs) < MAX_CHECK_OUTPUTS:
+                    self._check_outputs.add(problem.text)
+                    notices.append(_to_notice(rollout, problem._replace(kind=_Kind.BLOCKED), waited_s))
+            elif waited_s >= (SLOW_AFTER_S if problem.kind is _Kind.SLOW else BLOCKED_AFTER_S):
                 self.problem = self.problem or problem.text
             is_due = waited_s >= (BLOCKED_AFTER_S if problem.kind is _Kind.BLOCKED else UNDECIDED_AFTER_S)
             if is_due and problem.text not in self._reported and len(self._reported) < MAX_NOTICES:
@@ -150,10 +158,12 @@ def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
 
 
 def _task_problems(task: Task, outage: str, *, is_job: bool) -> Iterator[_Problem]:
-    if task.is_initializing and not outage:
-        yield _Problem(_Kind.BLOCKED, INITIALIZING, task)
-    elif task.status_reason == Reason.NOT_HEALTHY_YET and not outage:
-        yield _Problem(_Kind.SLOW, task.not_ready_reason, task)
+    fails_check = task.status_reason == Reason.NOT_HEALTHY_YET
+    if (task.is_initializing or fails_check) and not outage:
+        if task.is_initializing:
+            yield _Problem(_Kind.BLOCKED, INITIALIZING, task)
+        if fails_check:
+            yield _Problem(_Kind.CHECK_FAILS, task.not_ready_reason, task)
     elif blocker := outage or task.pending_reason or (task.not_ready_reason if task.state < TaskState.RUNNING else ""):
         yield _Problem(_Kind.BLOCKED, blocker, task)
     elif task.state is TaskState.RUNNING and not task.ready and not is_job:

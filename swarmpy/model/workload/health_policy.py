@@ -15,6 +15,9 @@ failed check, and reports the result in the task's status. The first row that ap
 
 A member, a task with a readiness check and a task that has never passed its check get no traffic in any row. See
 `admits_other_tasks` for the one exception.
+
+A check whose program is missing says nothing about the task, so none of these rows applies to it. See
+`decide_missing_program`.
 """
 
 from __future__ import annotations
@@ -26,6 +29,9 @@ from swarmpy.model.states import HealthAction
 
 MAX_UNATTENDED_S: Final = 300.0
 """How long an unhealthy task waits for a successor while its node has no managers."""
+MIN_INSTALL_S: Final = 60.0
+"""How long an entrypoint may at least take to install the program of the health check."""
+UNCHECKED_TRAFFIC_AFTER_S: Final = 5.0
 _MAX_DOUBLINGS: Final = 10
 _MAX_DOUBLINGS_WITHOUT_DATA: Final = 2
 
@@ -41,6 +47,7 @@ class HealthPolicy(Model, frozen=True):
         is_restarted: the restart policy replaces a task that fails.
         recovery_s: how long a first attempt to start may take before failed checks count; 0 without data.
         missed_deadlines: the initial value of `TaskStatus.missed_deadlines`.
+        tolerates_missing_program: the managers understand the reason CHECK_PROGRAM_MISSING.
     """
 
     is_judged: bool = False
@@ -50,6 +57,7 @@ class HealthPolicy(Model, frozen=True):
     is_restarted: bool = False
     recovery_s: float = 0.0
     missed_deadlines: int = 0
+    tolerates_missing_program: bool = False  # COMPAT(0.10.0): 0.8.0 would take such a task for a good one
 
 
 class HealthDecision(NamedTuple):
@@ -88,6 +96,30 @@ def decide_unhealthy(
     if not has_passed or not policy.may_overlap or unattended_s >= MAX_UNATTENDED_S:
         return HealthDecision(HealthAction.RESTART)
     return HealthDecision(HealthAction.REPLACE, is_last_resort)
+
+
+class MissingProgramDecision(NamedTuple):
+    """`is_overdue` means that the time for installing the program is over, which makes the task's version bad."""
+
+    is_overdue: bool = False
+    is_last_resort: bool = False
+
+
+def decide_missing_program(
+    policy: HealthPolicy, *, missing_s: float, allowed_s: float, is_listening: bool, is_recovering: bool
+) -> MissingProgramDecision:
+    """Return what happens to a task that has lacked the program of its health check for `missing_s`. It never stops.
+
+    A task that listens gets traffic long before the program is overdue, or every restart would be an outage. A member
+    gets none, since it may be a standby.
+
+    Args:
+        allowed_s: the time after which a failing check would have used up its retries.
+        is_recovering: the task has data, and failed checks would not count yet.
+    """
+    is_overdue = missing_s >= max(MIN_INSTALL_S, allowed_s) and (is_listening or not is_recovering)
+    may_serve = is_overdue or (is_listening and missing_s >= UNCHECKED_TRAFFIC_AFTER_S)
+    return MissingProgramDecision(is_overdue, may_serve and not policy.is_member)
 
 
 def admits_other_tasks(

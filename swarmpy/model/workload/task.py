@@ -84,8 +84,8 @@ class TaskStatus(Model, frozen=True):
     `has_listened` is set, the field holds the container's loopback ports instead.
 
     `health_action` is the node's decision about an unhealthy task. With `is_last_resort`, the task gets traffic only
-    while no replica is healthy: either it is unhealthy, or it is ready but its node cannot run its check. If it is
-    still STARTING, that traffic comes only from other tasks.
+    while no replica is healthy: either it is unhealthy, or its check cannot run. If it is still STARTING, that
+    traffic comes only from other tasks. With the reason CHECK_PROGRAM_MISSING, `message` names the program and the fix.
     `missed_deadlines` counts the replica's consecutive starts that were stopped because they had not passed their
     check in time; a new task inherits it. See `swarmpy.model.workload.health_policy`.
 
@@ -381,8 +381,14 @@ class Task(Model, frozen=True):
 
     @property
     def may_be_serving(self) -> bool:
-        """Whether the task is ready, or is unhealthy but may still get traffic, as a busy database does."""
-        return self.is_endpoint or (self.is_unhealthy and self.is_last_resort)
+        """Whether the task is ready, or may get traffic without passing its check, as a busy database does."""
+        has_started = self.is_unhealthy or (self.state == _RUNNING and self.is_wanted)
+        return self.is_endpoint or (has_started and self.is_last_resort)
+
+    @property
+    def lacks_check_program(self) -> bool:
+        """Whether the task keeps running without the program of its health check, and no longer waits for it."""
+        return self.status_reason == Reason.CHECK_PROGRAM_MISSING and self.is_wanted
 
     @property
     def awaits_healthy_successor(self) -> bool:
@@ -442,7 +448,7 @@ class Task(Model, frozen=True):
 
     @property
     def health_warning(self) -> str:
-        """A warning if the task is ready, but its node cannot run its health check; otherwise ""."""
+        """A warning if the task is ready, but its health check cannot run; otherwise ""."""
         return f"warning: {self.message}" if self.is_endpoint and self.is_last_resort else ""
 
     @property

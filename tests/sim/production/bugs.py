@@ -181,6 +181,12 @@ BUGS = {
         symptom="rule 71: .* was stopped without a healthy successor",
         seed=70_000,
     ),
+    "a task without its check's program replaces one that serves": Bug(
+        (Patch(Task, "lacks_check_program", always(False)),),
+        needed={"deploy_beside_old_version"},
+        symptom="rule 76: ",
+        seed=70_800,
+    ),
     "all unhealthy replicas try successors at once": Bug(
         (Patch(service_context, "find_trial_slot", always(None)),),
         needed={"lose_dependency"},

@@ -140,4 +140,7 @@ class CheckedWorker(Worker):
 
     async def probe(self, task: Assignment, host_ports: object, check: HealthCheckConfig) -> ProbeResult:
         is_health = check.argv == HEALTH_COMMAND
-        return self._observer.result_of(self.processes[task.id]) if is_health else ProbeResult(True)
+        result = self._observer.result_of(self.processes[task.id]) if is_health else ProbeResult(True)
+        if result.missing_program:  # only then does it matter that the program listens
+            self.publish(self._tracked[task.id], has_listened=True)
+        return result

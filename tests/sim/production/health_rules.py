@@ -8,6 +8,8 @@
 73. A task with data gets time to recover at every start, and twice as much after each start that took too long.
 74. A check never ends a service for good.
 75. A check that the node cannot run stops nothing.
+76. Nor does a check whose program is missing. Its task gets traffic while no other is healthy, unless it is a member,
+    but its version is bad. See `missing_programs.py`.
 
 This module has the parts that hold at every moment. `failing_checks.py` checks the deadlines.
 """
@@ -19,6 +21,7 @@ from dataclasses import dataclass, field
 
 from swarmpy.model.states import TaskState
 from swarmpy.worker.health.probe import ProbeResult, not_run_result
+from tests.sim.production.checked_worker import HEALTH_COMMAND
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.health_services import (
     DEADLINE_S,
@@ -33,6 +36,8 @@ from tests.sim.production.worker import STARTUP_S, Process, Worker
 UNATTENDED_S = 300.0
 SICK = "-sick"
 """Ends the name of an image whose tasks never pass their check."""
+BARE = "-bare"
+"""Ends the name of an image that lacks the program of its check."""
 
 
 @dataclass
@@ -43,6 +48,7 @@ class CheckFaults:
     hung: the ids of the tasks that fail their checks until they are restarted.
     recovery_s: by service, how long a start takes. One that is interrupted starts over.
     broken_nodes: the nodes that cannot run checks.
+    without_program: the services and images whose tasks lack the program of their check.
     """
 
     failing: set[str] = field(default_factory=set)
@@ -50,6 +56,7 @@ class CheckFaults:
     hung: set[str] = field(default_factory=set)
     recovery_s: dict[str, float] = field(default_factory=dict)
     broken_nodes: set[str] = field(default_factory=set)
+    without_program: set[str] = field(default_factory=set)
 
 
 class HealthObserver:
@@ -84,12 +91,17 @@ class HealthObserver:
         faults, name = self.faults, process.version.name
         if process.node in faults.broken_nodes:
             return not_run_result("read-only file system", is_nodes_fault=True)
+        if self._lacks_program(process):
+            return ProbeResult(False, missing_program=HEALTH_COMMAND[0])
         is_starting = process.id not in self.passed and self._uptime_s(process) < faults.recovery_s.get(name, STARTUP_S)
         if is_starting or name in faults.failing or process.id in faults.hung or process.image.endswith(SICK):
             return ProbeResult(False, "status 503")
         self.passed.add(process.id)
         del self._missed_deadlines[_slot_key(process)]
         return ProbeResult(True)
+
+    def _lacks_program(self, process: Process) -> bool:
+        return process.image.endswith(BARE) or bool({process.version.name, process.image} & self.faults.without_program)
 
     def exits(self, process: Process) -> bool:
         return process.version.name in self.faults.exiting and process.id not in self.passed
@@ -110,6 +122,8 @@ class HealthObserver:
         name, label = process.version.name, _label(process)
         self.log(f"{label} is stopped: {'by its check' if is_by_check else process.reason}")
         self.interruptions[name] += 1
+        if is_by_check and self._lacks_program(process):
+            self._report(f"rule 76: {label} was stopped although its check could not run")
         if name == LEGACY or (name in self.changed and (not is_by_check or self._is_new_version(process))):
             return
         if process.node in self.faults.broken_nodes:

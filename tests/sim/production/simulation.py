@@ -29,6 +29,7 @@ from tests.sim.production.failing_checks import FailingChecks
 from tests.sim.production.faults import Faults
 from tests.sim.production.health_rules import HealthObserver
 from tests.sim.production.maintenance import Maintenance
+from tests.sim.production.missing_programs import MissingPrograms
 from tests.sim.production.model import DATABASE, QUORUM, WEB, Model, initial_spec
 from tests.sim.production.operations import Operations
 from tests.sim.production.outage_rules import OutageObserver
@@ -64,6 +65,8 @@ COPY_SEEDS = range(60_000, 61_000)
 """These seeds have the services and the faults of `copies.py` instead."""
 HEALTH_SEEDS = range(70_000, 71_000)
 """These seeds have the failing health checks of `failing_checks.py` instead."""
+MISSING_PROGRAM_SEEDS = HEALTH_SEEDS[800:]
+"""These of them have the operations of `missing_programs.py`."""
 SICK_SEEDS = range(80_000, 81_000)
 """These seeds have the same services as the directory seeds, and the faults of `sick_nodes.py`."""
 FILES = BackupPolicy(schedule="@hourly")
@@ -137,7 +140,8 @@ async def _simulate_failing_checks(seed: int, needed: Set[str]) -> Outcome:
     async with simulated_cluster(observer, random.Random(-seed - 1).randbytes, CheckedWorker) as cluster:
         for worker in cluster.workers.values():
             cluster.start_client(worker.run_monitors())
-        failure = await _run_outages(FailingChecks(cluster, model, rng, observer=observer), needed)
+        actor = MissingPrograms if seed in MISSING_PROGRAM_SEEDS else FailingChecks
+        failure = await _run_outages(actor(cluster, model, rng, observer=observer), needed)
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 
 

@@ -191,7 +191,7 @@ class ContainerExecutor:
         mounts = await self._preparer.mounts.prepare(assignment, image, root, (user.uid, user.gid))
         await self._refiller.after_mounting(assignment, files, root)
         mounts = await self._preparer.sync_tmpfs_modes(root, mounts)
-        mounts += await self._preparer.provide_secrets_and_configs(assignment)
+        mounts += await self._preparer.provide_secrets_and_configs(assignment, user)
         await self._preparer.apparmor.ensure_loaded()
         ports = self._allocate_ports(assignment, existing_ports)
         try:

@@ -37,7 +37,8 @@ _NODE_HOSTS: Final = Path("/etc/hosts")
 _IMAGE_IDENTITY_FIELDS: Final = ("name", "digest", "manifest_digest", "config_digest", "chain_id", "size_bytes")
 _DOCKERENV: Final = ".dockerenv"
 """Programs such as Testcontainers detect that they run in a container by this file in the root directory."""
-_LOCALHOST_ENTRIES: Final = ("127.0.0.1", ("localhost",)), ("::1", ("localhost", "ip6-localhost", "ip6-loopback"))
+_LOCALHOST_ENTRIES: Final = ("127.0.0.1", ("localhost",)), ("::1", ("ip6-localhost", "ip6-loopback"))
+"""As on Ubuntu, `localhost` has no IPv6 address. Alpine's wget would try only that, and miss an IPv4 server."""
 
 
 class FileHistory(Model, frozen=True):

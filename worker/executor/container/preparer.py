@@ -48,7 +48,7 @@ from swarmpy.worker.oci.limits import build_resources
 from swarmpy.worker.oci.mounts import is_on_root
 from swarmpy.worker.oci.spec import build_spec
 from swarmpy.worker.oci.users import User, resolve_user
-from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
+from swarmpy.worker.secrets.files import FileReader, TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname
 
@@ -151,9 +151,9 @@ class ContainerPreparer:
             accounts = await self._rootfs.accounts(root.mounts)
         return resolve_user(container.user or image.config.user, container.groups, accounts)
 
-    async def provide_secrets_and_configs(self, assignment: Assignment) -> tuple[BindMountSpec, ...]:
+    async def provide_secrets_and_configs(self, assignment: Assignment, user: User) -> tuple[BindMountSpec, ...]:
         """Write the task's secrets and configs on this node, and return their bind mounts."""
-        given = await self._files.provide(assignment)
+        given = await self._files.provide(assignment, reader=FileReader(user.uid, user.gid, user.groups))
         return tuple(BindMountSpec(str(source), target, read_only=True) for target, source in given.items())
 
     async def provide_archives(

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.reasons import Reason
+from swarmpy.reasons import COMMAND_REASONS, Reason
 from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.clock import SystemClock
 from swarmpy.util.retry import retry
@@ -186,7 +186,8 @@ class ExecProber:
             translated = translate_start_error(error)
             if translated.reason is Reason.PROGRAM_FAULT:
                 raise translated from error
-            return not_run_result(translated.message, is_nodes_fault=not is_containers_fault(error))
+            result = not_run_result(translated.message, is_nodes_fault=not is_containers_fault(error))
+            return replace(result, missing_program=check.argv[0] if translated.reason in COMMAND_REASONS else "")
         text = f"the check exited with code {exited.status}" if exited.status else ""
         return ProbeResult(exited.status == 0, text, code=exited.status)
 

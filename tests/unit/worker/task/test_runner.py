@@ -78,6 +78,7 @@ async def runner_harness(
     run_dir: Path | None = None,
     checks: TaskHealthChecks | None = None,
     wait_for_disk: WaitForDisk | None = None,
+    probes: dict[str, ProbeResult] | None = None,
     **found: ExistingTaskProcess,
 ) -> AsyncIterator[RunnerHarness]:
     clock, executor = FakeClock(), ScriptedExecutor()
@@ -85,6 +86,7 @@ async def runner_harness(
     for record in records:
         journal.save(record)
     executor.found, executor.plan = found, checks or executor.plan
+    executor.probes.update(probes or {})
     timers = Timers(clock)
     runner = TaskRunner(
         executors={Runtime.PROCESS: executor},

@@ -192,11 +192,20 @@ def test_urls_leave_out_default_ports_and_claim_http_only_where_it_is_likely():
     ]
 
 
-def test_the_output_of_a_check_that_has_not_passed_is_shown_like_a_slow_start():
+def test_the_output_of_a_check_that_has_not_passed_is_shown_at_once():
     failing = {"not_ready_reason": "not healthy yet: curl: not found", "status_reason": Reason.NOT_HEALTHY_YET}
     starting = rollout(*OLD, task(2, 1, state=TaskState.STARTING, ready=False, **failing))
-    assert shown_from(starting) == (10, "not healthy yet: curl: not found")
-    assert timeline(starting)[0][:2] == (90, "web.1: not healthy yet: curl: not found")
+    assert shown_from(starting) == (0, "not healthy yet: curl: not found")
+    first, with_log = timeline(starting)
+    assert first == (0, "web.1: not healthy yet: curl: not found")
+    assert with_log[:2] == (90, "web.1: not healthy yet: curl: not found")
+
+
+def test_the_changing_output_of_a_check_is_printed_a_few_times_also_in_a_databases_first_start():
+    tracker, failing = NoticeTracker(), {"status_reason": Reason.NOT_HEALTHY_YET, "is_initializing": True}
+    tasks = (task(2, 1, state=TaskState.STARTING, ready=False, not_ready_reason=str(n), **failing) for n in range(9))
+    notices = [notice for starting in tasks for notice in tracker.update(rollout(starting), 0.0)]
+    assert [notice.lines for notice in notices] == [("web.1: 0",), ("web.1: 1",), ("web.1: 2",)]
 
 
 def test_a_wrong_port_is_shown_although_another_port_is_open():
