@@ -1234,6 +1234,7 @@ class HealthPolicy(_message.Message):
     IS_RESTARTED_FIELD_NUMBER: _builtins.int
     RECOVERY_S_FIELD_NUMBER: _builtins.int
     MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
+    TOLERATES_MISSING_PROGRAM_FIELD_NUMBER: _builtins.int
     is_judged: _builtins.bool
     is_member: _builtins.bool
     is_only_database: _builtins.bool
@@ -1241,6 +1242,7 @@ class HealthPolicy(_message.Message):
     is_restarted: _builtins.bool
     recovery_s: _builtins.float
     missed_deadlines: _builtins.int
+    tolerates_missing_program: _builtins.bool
     def __init__(
         self,
         *,
@@ -1251,10 +1253,11 @@ class HealthPolicy(_message.Message):
         is_restarted: _builtins.bool = ...,
         recovery_s: _builtins.float = ...,
         missed_deadlines: _builtins.int = ...,
+        tolerates_missing_program: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_judged", b"is_judged", "is_member", b"is_member", "is_only_database", b"is_only_database", "is_restarted", b"is_restarted", "may_overlap", b"may_overlap", "missed_deadlines", b"missed_deadlines", "recovery_s", b"recovery_s"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_judged", b"is_judged", "is_member", b"is_member", "is_only_database", b"is_only_database", "is_restarted", b"is_restarted", "may_overlap", b"may_overlap", "missed_deadlines", b"missed_deadlines", "recovery_s", b"recovery_s", "tolerates_missing_program", b"tolerates_missing_program"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -69,7 +69,7 @@ async def _warn_about_nodes(
 
 
 def _warn_about_tasks(listener: MessageListener, services: Sequence[Service], tasks: Sequence[Task]) -> None:
-    """Report the tasks' data, port and smoke test warnings, and warn about removed tasks that may still be running."""
+    """Report the tasks' data, port and check warnings, and warn about removed tasks that may still be running."""
     from swarmpy.client.rollout import is_stopping
 
     by_id = {service.id: service for service in services}
@@ -81,6 +81,8 @@ def _warn_about_tasks(listener: MessageListener, services: Sequence[Service], ta
             warnings.append(f"Warning: {name}.{task.slot_id}: {task.data_warning}")
         if task.port_warning and not task.serves_no_port:
             warnings.append(f"Warning: {name}: {task.port_warning.removeprefix('warning: ')}")
+        if task.lacks_check_program:  # after a rollback, or in a version that has worked before
+            warnings.append(f"Warning: {name}: {task.message}")
         if task.smoke_test_warning:
             warnings.append(f"Warning: {name}: {task.smoke_test_warning}")
         if is_stopping(task) and task.desired_state is TaskState.REMOVE and task.slot_key not in in_use:
