@@ -26,8 +26,17 @@ MAX_FAILED_PROBES: Final = 3
 OPERATION_WAIT_S: Final = 5.0
 """How long an operation on a task waits for the disk before it reports the delay, and lets the task be withdrawn."""
 
+# File systems pass on the block layer's specific errors, such as ENODATA for a bad sector and ENOLINK for a lost link.
+_DEVICE_ERRORS: Final = (
+    *(errno.EIO, errno.ENODATA, errno.ENOLINK, errno.EREMOTEIO, errno.ETIMEDOUT),
+    *(errno.ENODEV, errno.ENXIO, errno.EILSEQ, errno.EBADE),
+)
 # A full disk is not among these errors. Tasks can free it, and it has an issue of its own.
-_PROBLEMS: Final = {errno.EROFS: "is read-only", errno.EIO: "fails with I/O errors", errno.EUCLEAN: "is corrupt"}
+_PROBLEMS: Final = {
+    errno.EROFS: "is read-only",
+    errno.EUCLEAN: "is corrupt",
+    **dict.fromkeys(_DEVICE_ERRORS, "fails with I/O errors"),
+}
 _USES: Final = (ProgramUse.DISK.value, ProgramUse.CONTAINERS.value)  # containerd needs the disk too
 _WRITES_FIELD: Final = 4
 _UNCOUNTED_WAIT_S: Final = 45.0

@@ -54,7 +54,12 @@ def test_a_paused_machine_is_no_stall():
 
 
 @pytest.mark.parametrize(
-    ("number", "problem"), [(errno.EROFS, "is read-only"), (errno.EIO, "fails with I/O errors"), (errno.ENOSPC, "")]
+    ("number", "problem"),
+    [
+        *((errno.EROFS, "is read-only"), (errno.ENOSPC, ""), (errno.EMFILE, "")),
+        *((number, "fails with I/O errors") for number in (errno.EIO, errno.ENODATA, errno.ENOLINK)),
+        *((number, "fails with I/O errors") for number in (errno.EREMOTEIO, errno.ETIMEDOUT, errno.ENODEV)),
+    ],
 )
 async def test_a_refused_write_is_a_fault_until_one_succeeds_unless_the_disk_is_full(tmp_path, number, problem):
     errors, clock = [OSError(number, os.strerror(number))] * MAX_FAILED_PROBES, FakeClock()
