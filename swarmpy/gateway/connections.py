@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -15,10 +16,15 @@ from dataclasses import dataclass, field
 from typing import Final
 from weakref import WeakValueDictionary
 
+import structlog
+
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.clock import Clock
 from swarmpy.util.rate_limit import RateLimiter
 
+log = structlog.get_logger()
+
+LOG_INTERVAL_S: Final = 60.0
 MAX_UNAUTHENTICATED: Final = 256
 MAX_PER_CREDENTIAL: Final = 256
 
@@ -51,7 +57,9 @@ class Connection:
 class ConnectionTable:
     """The open connections. At a limit, an old connection is closed, so that idle ones cannot keep a new client out."""
 
-    def __init__(self) -> None:
+    def __init__(self, monotonic: Callable[[], float] = time.monotonic) -> None:
+        self._monotonic = monotonic
+        self._next_log_s: dict[bool, float] = {}
         self._by_name: dict[str, Connection] = {}
         # The connections by credential, oldest first. The empty key holds the unauthenticated connections.
         self._groups: dict[str, list[Connection]] = {}
@@ -97,8 +105,16 @@ class ConnectionTable:
         group = self._groups.setdefault(connection.credential, [])
         group.append(connection)
         if len(group) > limit:
-            busiest, _ = Counter(connection.source for connection in group).most_common(1)[0]
+            busiest, count = Counter(connection.source for connection in group).most_common(1)[0]
+            self._log_limit(busiest, count, limit, is_authenticated=bool(connection.credential))
             self.close(next(connection for connection in group if connection.source == busiest))
+
+    def _log_limit(self, source: str, count: int, limit: int, *, is_authenticated: bool) -> None:
+        if (now_s := self._monotonic()) >= self._next_log_s.get(is_authenticated, now_s):
+            self._next_log_s[is_authenticated] = now_s + LOG_INTERVAL_S
+            group = "of one credential" if is_authenticated else "without a valid credential"
+            reason = f"there are more than {limit} connections {group}, so this address loses its oldest"
+            log.warning("connection_limit_reached", source=source, connections=count, reason=reason)
 
     def _remove(self, connection: Connection) -> None:
         group = self._groups[connection.credential]

@@ -6,9 +6,12 @@ import asyncio
 import socket
 from contextlib import ExitStack, closing
 
+from structlog.testing import capture_logs
+
 from swarmpy.gateway.connections import (
     HANDSHAKE_BURST,
     HANDSHAKES_PER_S,
+    MAX_PER_CREDENTIAL,
     MAX_UNAUTHENTICATED,
     ConnectionTable,
     HandshakeQueue,
@@ -18,6 +21,16 @@ from swarmpy.gateway.logins import MAX_DELAYED_CALLS, LoginLimiter
 from swarmpy.gateway.protocol import GatewayUpdate
 from swarmpy.gateway.tls_stream import READ_BYTES
 from tests.support.clock import FakeClock, settle
+
+
+def test_a_reached_limit_is_logged_once_a_minute():
+    times_s = iter((0.0, 59.0, 60.0))
+    table = ConnectionTable(lambda: next(times_s))
+    with ExitStack() as stack, capture_logs() as logs:
+        for _ in range(MAX_PER_CREDENTIAL + 3):
+            table.authenticate(stack.enter_context(table.open("10.0.0.2")), "digest")
+    assert [(log["event"], log["source"]) for log in logs] == [("connection_limit_reached", "10.0.0.2")] * 2
+    assert "of one credential" in logs[0]["reason"]
 
 
 def test_a_flood_of_connections_displaces_only_its_own():
