@@ -12,6 +12,7 @@ from swarmpy.client.selection import TaskFilter
 from swarmpy.client.tasks import EVERY_TASK
 from swarmpy.docker_json.extension_fields import to_docker_spec
 from swarmpy.docker_json.filters import matches_labels
+from swarmpy.docker_json.fragments import port_document
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.task import attachments_document, port_status, task_document
 from swarmpy.engine_api import container_ids, queries
@@ -19,6 +20,7 @@ from swarmpy.engine_api.call import ApiCall, json_response
 from swarmpy.engine_api.errors import replace_error
 from swarmpy.engine_api.handlers.services import send_logs
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.networking.network import Network
 from swarmpy.model.states import Runtime, TaskState, UpdateState, enum_name
 from swarmpy.model.workload.service import Service
@@ -120,6 +122,11 @@ def full_task_document(
     """Return a task's document, including its spec, container status and network attachments."""
     document = task_document(task)
     ports = port_status(task, service.endpoint.ports)
+    if task.state is TaskState.RUNNING and not task.networks:
+        # Docker would attach this task to the `ingress` network, in which Prometheus finds a target for each published
+        # port. There is no such network, so list the ports here, which makes the node's address the target.
+        ingress = [port for port in service.endpoint.ports if port.mode is PublishMode.INGRESS and port.published]
+        ports = {"Ports": [*ports.get("Ports", ()), *map(port_document, ingress)]} if ingress else ports
     status = {"Message": "", **document["Status"], "PortStatus": ports, "ContainerStatus": None}
     if template["Spec"]["Runtime"] == enum_name(Runtime.CONTAINER):
         status["ContainerStatus"] = {

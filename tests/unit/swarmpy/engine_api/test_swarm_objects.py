@@ -18,6 +18,7 @@ from swarmpy.client import Client
 from swarmpy.engine_api.call import NO_HEADERS, EngineState
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.model.networking.endpoints import HostPort
+from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.workload.service import UpdateStatus
 from tests.support.control import FakeCluster, fake_id
@@ -296,7 +297,7 @@ async def test_tasks_that_an_update_kept_are_up_to_date(api, cluster, state, is_
 
 
 async def test_task_shows_its_host_ports(api: Api, cluster: FakeCluster) -> None:
-    """`docker service ps` shows them."""
+    """`docker service ps` shows them. Prometheus needs the ingress ports too, if the task has no network."""
     asked = [{"TargetPort": 80, "PublishedPort": number, "PublishMode": "host"} for number in (0, 81)]
     inner = {"TargetPort": 90, "PublishedPort": 90, "PublishMode": "ingress"}
     await make_web(api, EndpointSpec={"Ports": [*asked, inner]})
@@ -307,6 +308,9 @@ async def test_task_shows_its_host_ports(api: Api, cluster: FakeCluster) -> None
         {"Protocol": "tcp", "TargetPort": 80, "PublishMode": "host", "PublishedPort": number} for number in (20_001, 81)
     ]
     _, shown = await api(f"GET /tasks/{task.id}")
+    assert shown["Status"]["PortStatus"] == {"Ports": [*seen, {"Protocol": "tcp", **inner}]}
+    attached = cluster.run_task(service, 3, host_ports=held, networks=(NetworkAddress("net1", "10.0.0.2"),))
+    _, shown = await api(f"GET /tasks/{attached.id}")
     assert shown["Status"]["PortStatus"] == {"Ports": seen}
     ended = cluster.run_task(service, 2, state=TaskState.COMPLETE, host_ports=held)
     _, shown = await api(f"GET /tasks/{ended.id}")
