@@ -60,8 +60,8 @@ def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Sh
         writers = _by_task(view, node, report, attrgetter("written_bytes_per_s"))
         cause += _largest("writing the most", writers, lambda rate: f"{human_bytes(rate)}/s")
         fix = (
-            f"remove or roll back a service that fills it; on {node.name}, run `swarmpy system df` and "
-            "`swarmpy system prune`; or enlarge the disk"
+            f"remove or roll back a service that fills it; on {node.name}, run `swarmpy system df`, "
+            "`swarmpy system prune` and `swarmpy builder prune --all`; or enlarge the disk"
         )
         if disk.removed_volumes:
             sizes = ((volume.name, volume.size_bytes) for volume in disk.removed_volumes)

@@ -20,6 +20,7 @@ from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.image_build.base_images import BaseImageProvider, BaseImages, find_local_image
 from swarmpy.image_build.base_images import CredentialsProvider as CredentialsProvider
 from swarmpy.image_build.buildah import Buildah
+from swarmpy.image_build.cache import marker_name
 from swarmpy.image_build.context import change_digest, parse_patterns, read_build_file
 from swarmpy.image_build.export import export_image, write_archive
 from swarmpy.image_build.mount_targets import StageState, needs_conversion, with_absolute_targets
@@ -100,6 +101,8 @@ async def build(
     """
     first_name = str(spec.names[0]) if spec.names else ""
     platform = _parse_target_platform(spec.platform)
+    if first_name and not spec.output:
+        spec = replace(spec, options=(*spec.options, f"--tag={marker_name(first_name)}"))
     with tempfile.TemporaryDirectory(prefix="swarmpy-build-", dir=temp_dir) as temporary:
         directory = Path(temporary)
         bases = BaseImageProvider(client, buildah, credentials, directory, refresh=spec.refresh)

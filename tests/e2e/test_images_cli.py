@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import shutil
+import subprocess
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
@@ -121,9 +123,9 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
     (tmp_path / "buildah").write_text(f'#!/bin/sh\nexec unshare --net {shutil.which("buildah")} "$@"\n')
     (tmp_path / "buildah").chmod(0o755)
     path = f"{tmp_path}:{os.environ['PATH']}"
+    environ = {"CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(tmp_path), "PATH": path}
 
     async def build(*words: str) -> Output:
-        environ = {"CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(tmp_path), "PATH": path}
         return await node.cli("image", "build", *words, check=False, environ=environ)
 
     (tmp_path / "config.json").write_text('{"proxies": {"default": {"httpsProxy": "@proxy.test"}}}')
@@ -155,6 +157,19 @@ async def test_a_dockerfile_is_built(node: Node, registry: DockerRegistry, tmp_p
         1,
         f"Error: Dockerfile {context / 'None'} not found: give its path relative to the current directory\n",
     )
+
+    async def cache_rows() -> list[str]:
+        shown = await node.cli("system", "df", "--format", "{{.Type}} {{.TotalCount}}", environ=environ)
+        return shown.out.splitlines()[3:]
+
+    assert len(await cache_rows()) == 1
+    kept = await node.cli("builder", "prune", "-af", "--filter", "until=24h", "--keep-storage", "1k", environ=environ)
+    assert kept.out == "Total reclaimed space: 0B\n"
+    pruned = await node.cli("builder", "prune", "-af", environ=environ)
+    assert "MiB" in pruned.out, pruned
+    left = await asyncio.to_thread(subprocess.check_output, ["buildah", "images"], env=environ, text=True)
+    assert ("library/app" in left, "/base " in left) == (False, True), left
+    assert ("`buildah rmi`" in pruned.err, (await node.cli("run", "--rm", "app", "cat", "/passwd")).status) == (True, 0)
 
 
 async def test_volumes_outlive_containers_and_are_removable_when_unused(node: Node, registry: DockerRegistry) -> None:

@@ -206,6 +206,7 @@ async def test_system_df_and_prune(node: Node, image: str) -> None:
     await node.cli("run", "--name", "ended", "-v", "full:/data", image, "sh", "-c", "yes | head -c 99999 >/data/file")
     await node.cli("run", "-d", "--name", "runs", image, "sleep", "1000")
     rows = (await node.cli("system", "df", "--format", "{{.Type}} {{.TotalCount}} {{.Active}}")).out.splitlines()
+    rows = [row for row in rows if not row.startswith("Build Cache")]  # the machine's, which other tests share
     assert rows == ["Images 1 1", "Containers 2 1", "Local Volumes 1 1"]
     parts = (await node.cli("system", "df", "-v")).out.split(" space usage:\n\n")
     assert ([len(part.splitlines()) for part in parts], parts[-1].split()[-1]) == ([1, 4, 5, 3], "100KiB")

@@ -27,7 +27,7 @@ from swarmpy.cli.system.restart_haproxy import restart_haproxy
 from swarmpy.cli.system.shutdown import shutdown
 from swarmpy.cli.volume.group import ls as list_volumes
 from swarmpy.cli.volume.group import remove_unused as remove_unused_volumes
-from swarmpy.errors import Code, invalid
+from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.util import units
 from swarmpy.util.suppress import suppress_code
 
@@ -79,7 +79,7 @@ system.add_command(shutdown)
 @node_option
 @click.pass_context
 def df(ctx: click.Context, format_: str, verbose: bool, node: str | None) -> None:
-    """Show the disk usage of images, containers and volumes."""
+    """Show the disk usage of images, containers, volumes and the build cache."""
     session: Session = ctx.obj
     if verbose:
         if format_ != "table":
@@ -101,9 +101,24 @@ def df(ctx: click.Context, format_: str, verbose: bool, node: str | None) -> Non
                 "Containers", ((container.written_bytes or 0, not container.state.is_over) for container in containers)
             ),
             _row("Local Volumes", ((volume.size_bytes or 0, bool(volume.used_by)) for volume in volumes)),
+            *(await _build_cache_rows(session) if node is None and session.remote_context() is None else ()),
         ]
 
     show_list(session, COLUMNS, session.run(work), format_=format_, quiet=False)
+
+
+async def _build_cache_rows(session: Session) -> list[dict[str, Any]]:
+    """Return the row of buildah's storage on this machine, if that has images."""
+    from swarmpy.image_build.cache import find_build_cache
+
+    try:
+        if (cache := find_build_cache(session.environ)) is None or not (images := await cache.images()):
+            return []
+        size = units.human_bytes(await cache.size_bytes())
+    except SwarmError as error:
+        session.warn(f"Warning: the size of the build cache is unknown: {error.message}")
+        return []
+    return [{**_row("Build Cache", ()), "TotalCount": len(images), "Size": size, "Reclaimable": size}]
 
 
 def _row(kind: str, found: Iterable[tuple[int, bool]]) -> dict[str, Any]:
