@@ -42,12 +42,14 @@ class NodeResult:
 
     Attributes:
         problem: why lines may be missing, as the rest of a sentence that starts with the node's name.
+        has_tasks: the store lists a selected task on the node.
         task_count: the number of selected logs on the node.
         searched_at: the node's time when it started the search, or 0 if it has not.
     """
 
     def __init__(self, node: Node, clock: Clock) -> None:
         self.node = node
+        self.has_tasks = False
         self.problem = ""
         self.task_count = self.purged_bytes = 0
         self.searched_at = 0.0

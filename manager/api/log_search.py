@@ -166,6 +166,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         results = [NodeResult(node, self._clock) for node in sorted(nodes, key=lambda node: node.name)]
         async with asyncio.TaskGroup() as group:
             for result in results:
+                result.has_tasks = bool(task_ids[result.node.id])
                 selector = LogSelector(frozenset(task_ids[result.node.id]), kept_ref, subject.stack, grants)
                 request = _to_node_request(request_id, selector, query)
                 group.create_task(result.start(request, self._get_requests, open_requests))
@@ -307,7 +308,9 @@ def _optional(request: Any, field: str) -> int | None:
 def _missing(results: Iterable[NodeResult]) -> list[pb.MissingNode]:
     failed = {result.node.id: result for result in results if result.problem}
     return [
-        pb.MissingNode(node_id=failure.node.id, name=failure.node.name, reason=failure.problem)
+        pb.MissingNode(
+            node_id=failure.node.id, name=failure.node.name, reason=failure.problem, has_tasks=failure.has_tasks
+        )
         for failure in failed.values()
     ]
 

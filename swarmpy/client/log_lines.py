@@ -26,11 +26,15 @@ class LogLine(Model, frozen=True):
 
 
 class MissingNode(Model, frozen=True):
-    """A node whose logs could not all be read. `reason` continues a sentence that starts with the node's name."""
+    """A node whose logs could not all be read. `reason` continues a sentence that starts with the node's name.
+
+    `has_tasks` is true if the swarm lists one of the selected tasks on the node. Any node may have removed tasks' logs.
+    """
 
     node_id: str
     name: str
     reason: str
+    has_tasks: bool = False
 
     def __str__(self) -> str:
         return f"node {self.name} {self.reason}"

@@ -112,4 +112,4 @@ def _to_lines(data: bytes) -> Iterable[LogLine]:
 
 
 def _to_missing(nodes: Iterable[pb.MissingNode]) -> tuple[MissingNode, ...]:
-    return tuple(MissingNode(node_id=node.node_id, name=node.name, reason=node.reason) for node in nodes)
+    return tuple(MissingNode(node.node_id, node.name, node.reason, node.has_tasks) for node in nodes)

@@ -51,13 +51,17 @@ async def test_first_error_is_found_after_a_crash_loop_a_power_failure_and_remov
     crash = f"test -e {tmp_path}/lock && echo stale lock && exit 1; touch {tmp_path}/lock; echo FIRST ERROR; exit 2"
     await swarm.create(in_stack("shop", script("db", crash)))
     await swarm.create(in_stack("shop", script("web", "echo no ERROR; exec sleep 1000", node="node1")))
+    await swarm.create(script("listed", "echo done", node="node2"))
+    await wait_for_lines(swarm, "listed", 1)
     await wait_for_lines(swarm, "shop_db", 4)
     await swarm.remove("shop_web")
     await swarm.client.services.remove("shop_db")
     worker = swarm.workers[0]
     await worker.close()
     worker.power_off()
-    partial = await swarm.manager.cli("stack", "logs", "--raw", "shop")
+    incomplete = await swarm.manager.cli("service", "logs", "listed", check=False)
+    assert (incomplete.status, "they lack the lines of node2" in incomplete.err) == (1, True)
+    partial = await swarm.manager.cli("stack", "logs", "--raw", "shop", check=False)
     assert (partial.out, partial.err.startswith("Warning: node node2 ")) == ("no ERROR\n", True)
     worker.start()
     await worker.ready()

@@ -199,19 +199,23 @@ class MissingNode(_message.Message):
     NODE_ID_FIELD_NUMBER: _builtins.int
     NAME_FIELD_NUMBER: _builtins.int
     REASON_FIELD_NUMBER: _builtins.int
+    HAS_TASKS_FIELD_NUMBER: _builtins.int
     node_id: _builtins.str
     name: _builtins.str
     reason: _builtins.str
+    has_tasks: _builtins.bool
+    """the store lists a selected task on this node"""
     def __init__(
         self,
         *,
         node_id: _builtins.str = ...,
         name: _builtins.str = ...,
         reason: _builtins.str = ...,
+        has_tasks: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "node_id", b"node_id", "reason", b"reason"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["has_tasks", b"has_tasks", "name", b"name", "node_id", b"node_id", "reason", b"reason"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Sequence
-from contextlib import aclosing
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
@@ -175,9 +175,22 @@ def _show_logs(
 
     async def work(client: Client) -> None:
         show = partial(_print_json, session) if as_json else partial(_print, session, _PrefixFormat(**flags))
-        await show(client.search_logs(ref, stack=stack, grep=grep, before=before, after=after, **extent))
+        batches = client.search_logs(ref, stack=stack, grep=grep, before=before, after=after, **extent)
+        await show(batches if follow else _fail_if_incomplete(batches))
 
     session.run(work)
+
+
+async def _fail_if_incomplete(batches: AsyncGenerator[LogBatch]) -> AsyncGenerator[LogBatch]:
+    """Yield all batches, and then raise if the lines of a node with one of the tasks are missing."""
+    names: set[str] = set()
+    async with aclosing(batches):
+        async for batch in batches:
+            names.update(node.name for node in batch.missing if node.has_tasks)
+            yield batch
+    if names:
+        message = f"the logs are incomplete: they lack the lines of {', '.join(sorted(names))}"
+        raise SwarmError(Code.UNAVAILABLE, message, retryable=False)
 
 
 async def _print_json(session: Session, batches: AsyncGenerator[LogBatch]) -> None:
@@ -203,7 +216,8 @@ def _document(line: LogLine) -> dict[str, Any]:
 async def _print(session: Session, prefix_format: _PrefixFormat, batches: AsyncGenerator[LogBatch]) -> None:
     output = LogOutput(session.out, session.err)
     prefixes: dict[str, str] = {}
-    async with aclosing(batches):
+    async with aclosing(batches), AsyncExitStack() as stack:
+        stack.callback(output.end)  # also before an error
         async for batch in batches:
             for line in batch.lines:
                 if line.starts_group and prefixes:
@@ -216,4 +230,3 @@ async def _print(session: Session, prefix_format: _PrefixFormat, batches: AsyncG
             output.flush()
             for warning in batch.warnings:
                 session.warn(f"Warning: {warning}")
-    output.end()
