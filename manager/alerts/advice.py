@@ -82,6 +82,12 @@ def for_down_node(
     )
 
 
+def for_left_node(view: StoreView, node: Node, *, has_data: bool) -> IssueAdvice:
+    cause = "it stays listed until it is removed" + (", and its volumes still have services' data" if has_data else "")
+    name = shlex.quote(remedies.node_ref(view, node))
+    return IssueAdvice(cause, f"unless it will return, remove it with `swarmpy node rm {name}`")
+
+
 def for_rejoined_node(node: Node) -> IssueAdvice:
     return IssueAdvice("a node gets a new ID when it joins", f"remove the old entry with `swarmpy node rm {node.id}`")
 

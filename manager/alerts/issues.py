@@ -76,7 +76,7 @@ from swarmpy.model.old_formats import node_absence
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.reports.task_waits import TaskWait
 from swarmpy.model.states import TaskState, UpdateState
-from swarmpy.model.workload.absence import TaskFate
+from swarmpy.model.workload.absence import TaskFate, may_run_tasks
 from swarmpy.model.workload.failures import is_crash, recent_failures
 from swarmpy.model.workload.first_start import half_initialized_tasks
 from swarmpy.model.workload.helper_services import is_helper
@@ -396,6 +396,9 @@ def _down_node_issue(view: StoreView, node: Node) -> _IssueDetails:
     if not has_data and has_joined_again(view, node):
         summary, found = "has joined again, and is listed twice", advice.for_rejoined_node(node)
         return _IssueDetails(Condition.NODE_REJOINED, Severity.WARNING, summary, found, node.updated_at)
+    if node.is_drained and node.manager is None and not may_run_tasks(node):
+        summary, found = "is drained, and has left or is off", advice.for_left_node(view, node, has_data=has_data)
+        return _IssueDetails(Condition.NODE_LEFT, Severity.WARNING, summary, found, node.updated_at)
     severity = Severity.WARNING if node.is_drained and node.manager is None else Severity.CRITICAL
     found = advice.for_down_node(view, node, has_data=has_data, may_run_only_copy=bool(unconfirmed_tasks(view, node)))
     return _IssueDetails(Condition.NODE_DOWN, severity, "is down", found, node.updated_at)

@@ -23,6 +23,7 @@ class Condition(enum.StrEnum):
 
     NODE_DOWN = "node_down"
     NODE_REJOINED = "node_rejoined"
+    NODE_LEFT = "node_left"
     NODE_CLONED = "node_cloned"
     NODE_OUTDATED = "node_outdated"
     NETWORK_SUSPECTED = "network_suspected"

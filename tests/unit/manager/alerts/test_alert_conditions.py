@@ -10,6 +10,7 @@ ONLY_LISTED = {
     Condition.CONTROL_LOOP_AWAITED,
     Condition.MESH_IN_USERSPACE,
     Condition.MESH_MISSING,
+    Condition.NODE_LEFT,
     Condition.NODE_REJOINED,
     Condition.PORT_CLOSED,
     Condition.PORT_UNSERVED,

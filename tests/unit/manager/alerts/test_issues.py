@@ -13,7 +13,7 @@ from swarmpy.model.cluster.node import AbsenceCause, ManagerStatus, Node, NodeAb
 from swarmpy.model.networking.endpoints import HostPort, TargetPort
 from swarmpy.model.reports.stats_report import DiskSample, ResourceSample, StatsReport
 from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode, ServiceSpec, TaskSpec
-from swarmpy.model.states import ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
+from swarmpy.model.states import Availability, ModeKind, NodeState, RestartCondition, RunState, TaskState, UpdateState
 from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.service import Service, UpdateStatus
@@ -75,6 +75,13 @@ async def test_a_healthy_cluster_has_no_issues():
 async def test_only_a_node_that_has_left_is_excused_by_a_newer_one_with_its_name(cause, condition):
     issue = await only_issue(replace(DOWN, absence=NodeAbsence(cause=cause)), replace(NODE, id="n2", created_at=NOW))
     assert (issue.condition, "`swarmpy node rm n1`" in issue.fix) == (condition, True)
+
+
+@pytest.mark.parametrize(("cause", "condition"), [(AbsenceCause.OFF, "node_left"), (AbsenceCause.SILENT, "node_down")])
+async def test_a_drained_node_that_has_left_is_not_reported_as_down(cause, condition):
+    drained = replace(DOWN.spec, availability=Availability.DRAIN)
+    issue = await only_issue(replace(DOWN, spec=drained, absence=NodeAbsence(cause=cause)))
+    assert (issue.condition, "`swarmpy node rm " in issue.fix) == (condition, True)
 
 
 async def test_former_node_of_a_machine_that_has_joined_again_is_removed_by_its_id():
