@@ -50,6 +50,7 @@ nav:
           - reference/operations.md
           - reference/alerts.md
           - reference/email-alerts.md
+          - reference/background-work.md
           - reference/dashboard.md
           - reference/troubleshooting.md
       - Access:

@@ -29,7 +29,7 @@ from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.access.sso.http import send_request
 from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
-from swarmpy.manager.alerts.failed_loops import RUN_WHILE_HALTED, AuxiliaryLoop, LoopFailure
+from swarmpy.manager.alerts.failed_loops import RUN_WHILE_HALTED, AuxiliaryLoop, EssentialLoop, Loop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
 from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
 from swarmpy.manager.allocator.allocator import Allocator
@@ -71,7 +71,7 @@ from swarmpy.manager.dispatcher.move_notices import MoveAnnouncer
 from swarmpy.manager.hooks.loop import HookRunner
 from swarmpy.manager.images.loop import ImageReplicator
 from swarmpy.manager.leadership.consensus import LeaderTracker
-from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop, ControlLoopSupervisor
+from swarmpy.manager.leadership.control_loops import AuxiliaryLoops, ControlLoop, ControlLoopSupervisor, ReportedLoop
 from swarmpy.manager.leadership.full_log import FullLogMonitor
 from swarmpy.manager.leadership.initial_state import ClusterInitializer
 from swarmpy.manager.leadership.loop_failure import LoopFailureHandler
@@ -178,7 +178,7 @@ class Manager:
             self._store, settings.state_dir, identity.node_id, log_key, settings.node_key, clock, random_bytes
         )
         self._applied_bytes, self._boot = 0, Boot()
-        self._loop_failures: dict[AuxiliaryLoop, LoopFailure | None] = {}
+        self._loop_failures: dict[Loop, LoopFailure | None] = {}
         self._lag = EventLoopLagMonitor()
         self._channels = ChannelCache(self._live_identity.current)
         self._leader_tracker = LeaderTracker(self._store, self._raft.read_barrier, self._raft.status, self._address)
@@ -263,7 +263,11 @@ class Manager:
 
     def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
         store, clock, failures = self._store, self._clock, self._loop_failures
-        sources = (self._stats.reports, self._dispatcher.route_problems, self._autoscaler.silent_nodes)
+
+        def silent_nodes() -> dict[str, float]:
+            return {**self._autoscaler.silent_nodes(), **self._stats.unreported_nodes()}
+
+        sources = (self._stats.reports, self._dispatcher.route_problems, silent_nodes)
         probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
         delivery = AlertDelivery(store, clock, NetworkSender(os.environ), self._raft.read_barrier, failures)
         outcomes = (self._logins.vanished_images, delivery.errors, self._stats.server_errors)
@@ -412,17 +416,15 @@ class Manager:
         self._scheduler = Scheduler(store, clock, throttle, self._dispatcher.claims.nodes_with)
         history = HistoryMonitor(store, clock, self._random_bytes, self._supervisor.restart_loops)
         auxiliary = self._auxiliary_loops(self._scheduler)
-        loops: dict[str, ControlLoop] = {
-            "history": history,
-            "dispatcher": self._dispatcher,
-            "members": MembershipReconciler(store, self._raft, clock, self._members_lock),
-        }
+        members = MembershipReconciler(store, self._raft, clock, self._members_lock)
+        loops: dict[str, ControlLoop] = {"history": history}
+        loops |= self._report_hangs({EssentialLoop.DISPATCHER: self._dispatcher, EssentialLoop.MEMBERS: members})
         if history.is_halted:
             return loops | {"auxiliary": self._supervise({loop: auxiliary[loop] for loop in RUN_WHILE_HALTED})}
-        return loops | {
-            "allocator": Allocator(store, clock),
-            "scheduler": self._scheduler,
-            "orchestrator": Orchestrator(
+        scheduling: dict[EssentialLoop, ControlLoop] = {
+            EssentialLoop.ALLOCATOR: Allocator(store, clock),
+            EssentialLoop.SCHEDULER: self._scheduler,
+            EssentialLoop.ORCHESTRATOR: Orchestrator(
                 store,
                 clock=clock,
                 random_bytes=self._random_bytes,
@@ -431,8 +433,8 @@ class Manager:
                 is_failing_requests=self._stats.is_failing_requests,
                 unsaved_files=self._stats.unsaved_files,
             ),
-            "auxiliary": self._supervise(auxiliary),
         }
+        return loops | self._report_hangs(scheduling) | {"auxiliary": self._supervise(auxiliary)}
 
     def _auxiliary_loops(self, scheduler: Scheduler) -> Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]:
         store, clock, random_bytes, dispatcher = self._store, self._clock, self._random_bytes, self._dispatcher
@@ -507,7 +509,13 @@ class Manager:
         return ImageReplicator(self._store, self._clock, source.copy_to)
 
     def _supervise(self, loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]]) -> AuxiliaryLoops:
-        return AuxiliaryLoops(loops, self._loop_failures, self._settings.identity.node_id, self._clock)
+        return AuxiliaryLoops(
+            loops, self._loop_failures, self._settings.identity.node_id, self._clock, self._store.write_position
+        )
+
+    def _report_hangs(self, loops: Mapping[EssentialLoop, ControlLoop]) -> dict[str, ControlLoop]:
+        shared = (self._loop_failures, self._settings.identity.node_id, self._clock, self._store.write_position)
+        return {name.label: ReportedLoop(name, loop, *shared) for name, loop in loops.items()}
 
     def _create_servers(self) -> GrpcServers:
         http, sessions = partial(send_request, os.environ), SessionWriter(self._store, self._audit, self._forwarder)

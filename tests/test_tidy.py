@@ -128,6 +128,7 @@ PURE: Final = (
     "swarmpy/util/units.py",
     "swarmpy/security/names.py",
     "swarmpy/security/tokens.py",
+    "manager/alerts/activities.py",
     "manager/alerts/advice.py",
     "manager/backups/guard.py",
     "manager/policy/drill.py",

@@ -35,6 +35,7 @@ from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.digest import hex_digest
 from swarmpy.util.files import make_directory, write_atomic
+from swarmpy.worker.concurrency.activities import ActivityMonitor
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.instance import read_containerd_instance
@@ -128,6 +129,7 @@ class TaskRuntime:
         self._name_server: Callable[[], str] | None = None
         self._published_on = default_publish_addresses(node_env.state_dir, node_env.public_addr)
         self.timers = Timers(clock)
+        self.activities = ActivityMonitor()
         self.events = EventBus(clock)
         self.hostname = hostname.NodeHostname(node_env)
         self.rebooter = MachineRebooter(node_env)
@@ -573,6 +575,10 @@ class TaskRuntime:
         machine, name_server = self._machine, self._name_server() if self._name_server else ""
         node_id = identity.node_id if (identity := self._identity()) else ""
         return NodeInfoForTasks(node_id, self.hostname.value, machine.platform, self._node_env.data_addr, name_server)
+
+    async def ping_task_host(self) -> None:
+        """Raise `SwarmError` unless the task host responds."""
+        await self._task_host.host.tasks()
 
     async def _connect_task_host(self, on_exit: Callable[[TaskExit], None]) -> TaskHostClient:
         return await TaskHostClient.connect(task_host_socket(self._node_env.state_dir), on_exit)

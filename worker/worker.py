@@ -87,8 +87,9 @@ class Worker:
         await self._membership.restore_key()
         try:
             async with self._serve_local(), asyncio.TaskGroup() as group:
-                group.create_task(self._runtime.run())
-                group.create_task(self._membership.run())
+                with self._runtime.activities.receiving():
+                    group.create_task(self._runtime.run())
+                    group.create_task(self._membership.run())
                 group.create_task(self._notify_supervisor())
                 log.info("worker_started", socket=str(self._node_env.node_socket))
         except asyncio.CancelledError:

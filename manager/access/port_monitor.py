@@ -17,6 +17,7 @@ from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_spec
 from swarmpy.model.cluster.node import Node
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
@@ -46,6 +47,7 @@ class UserPortMonitor:
                     group.create_task(self._check(node))
             await self._clock.sleep(until_tick_s(self._clock, INTERVAL_S))
 
+    @must_finish
     async def _check(self, node: Node) -> None:
         problem = await self._query(node) if cluster_spec(self._store.view()).access.port else ""
         if problem != node.user_port_problem:

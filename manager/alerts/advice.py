@@ -178,7 +178,8 @@ def for_user_port(node: Node) -> IssueAdvice:
 
 def for_missing_stats(node: Node) -> IssueAdvice:
     return IssueAdvice(
-        "the traffic through it or the CPU use of its tasks is unknown, so autoscaled services keep their replicas",
+        "its usage, traffic and background work are unknown, so their problems go unreported, and autoscaled "
+        "services do not scale down",
         f"read `journalctl -u swarmpyd` on {node.name}",
     )
 

@@ -1,4 +1,4 @@
-"""The auxiliary control loops, and the issue that reports a failing one. Pure."""
+"""The control loops, and the issue that reports one that fails or hangs. Pure."""
 
 from __future__ import annotations
 
@@ -12,7 +12,30 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
 
 
-class AuxiliaryLoop(enum.Enum):
+class Loop(enum.Enum):
+    """A control loop. The value is the effect of its failure on users."""
+
+    @property
+    def label(self) -> str:
+        return self.name.lower().replace("_", " ")
+
+    @property
+    def issue_key(self) -> str:
+        """The key of the loop's issue. It names no node, so that an alert lasts across leaders."""
+        return issue_key(Condition.CONTROL_LOOP_FAILED, self.name.lower())
+
+
+class EssentialLoop(Loop):
+    """A loop whose failure ends the leader's term. It therefore has an issue only while it hangs."""
+
+    ALLOCATOR = "new networks, services and tasks get no addresses"
+    DISPATCHER = "nodes do not hear of changes"
+    MEMBERS = "managers are not promoted or demoted"
+    ORCHESTRATOR = "tasks are not created, updated or replaced"
+    SCHEDULER = "new tasks get no node"
+
+
+class AuxiliaryLoop(Loop):
     """A loop without which tasks are still scheduled. The value is the effect of its failure on users."""
 
     ADOPTIONS = "a Compose project stays stopped, unreported, if the command that adopts it has gone"
@@ -48,15 +71,6 @@ class AuxiliaryLoop(enum.Enum):
     UPGRADES = "an upgrade does not continue"
     USER_PORT = "failures of the user port are not reported"
 
-    @property
-    def label(self) -> str:
-        return self.name.lower().replace("_", " ")
-
-    @property
-    def issue_key(self) -> str:
-        """The key of the loop's issue. It names no node, so that an alert lasts across leaders."""
-        return issue_key(Condition.CONTROL_LOOP_FAILED, self.name.lower())
-
 
 RUN_WHILE_HALTED: Final = frozenset(
     {
@@ -68,7 +82,13 @@ RUN_WHILE_HALTED: Final = frozenset(
 """The leader's loops that continue while a node has seen newer state than the managers have. They change no node."""
 
 _CRITICAL: Final = frozenset(
-    {AuxiliaryLoop.ALERT_DELIVERY, AuxiliaryLoop.ALERTS, AuxiliaryLoop.AUTOSCALER, AuxiliaryLoop.SCHEDULES}
+    {
+        *EssentialLoop,
+        AuxiliaryLoop.ALERT_DELIVERY,
+        AuxiliaryLoop.ALERTS,
+        AuxiliaryLoop.AUTOSCALER,
+        AuxiliaryLoop.SCHEDULES,
+    }
 )
 
 
@@ -85,7 +105,7 @@ class LoopFailure:
     error: str
 
 
-LoopFailures: TypeAlias = Mapping[AuxiliaryLoop, LoopFailure | None]
+LoopFailures: TypeAlias = Mapping[Loop, LoopFailure | None]
 """The control loops that are not known to be healthy. None marks a loop that has not failed, but has only just
 started."""
 
@@ -95,10 +115,15 @@ def loop_issues(view: StoreView, failures: LoopFailures) -> list[ClusterIssue]:
     return [_loop_issue(view, loop, failure) for loop, failure in failures.items() if failure is not None]
 
 
-def _loop_issue(view: StoreView, loop: AuxiliaryLoop, failure: LoopFailure) -> ClusterIssue:
+def _loop_issue(view: StoreView, loop: Loop, failure: LoopFailure) -> ClusterIssue:
     node = view.get(NODES, failure.node_id)
     name = (node.name if node is not None else "") or failure.node_id
     times = "once," if failure.count == 1 else f"{failure.count} times, most recently"
+    action = (
+        f"run `systemctl restart swarmpyd` on {name}"
+        if isinstance(loop, EssentialLoop)
+        else "it is restarted automatically"
+    )
     return ClusterIssue(
         key=loop.issue_key,
         severity=(Severity.CRITICAL if loop in _CRITICAL else Severity.WARNING).value,
@@ -107,7 +132,7 @@ def _loop_issue(view: StoreView, loop: AuxiliaryLoop, failure: LoopFailure) -> C
         name=name,
         summary=f"node {name} has a failing control loop: {loop.label}",
         cause=f"it failed {times} with {failure.error}; while it is down, {loop.value}",
-        fix=f"it is restarted automatically; find `loop_failed` in `journalctl -u swarmpyd` on {name}, and report it",
+        fix=f"{action}; find `loop_failed` in `journalctl -u swarmpyd` on {name}, and report it",
         since=failure.since,
         condition=Condition.CONTROL_LOOP_FAILED.value,
     )

@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts import advice, old_nodes, programs, shortages
+from swarmpy.manager.alerts.activities import activity_issues
 from swarmpy.manager.alerts.backups import backup_issues, restore_advice
 from swarmpy.manager.alerts.clocks import clock_issues
 from swarmpy.manager.alerts.clones import clone_issues
@@ -150,7 +151,7 @@ def find_issues(
     Args:
         reports: each node's latest stats, by node id. Nodes that have not reported are absent.
         route_problems: the problems of each node that has reported on its routes, by node id.
-        silent_nodes: for how many seconds the autoscaler has lacked stats that it needs, by node id.
+        silent_nodes: for how many seconds a node's stats have been missing, if that matters, by node id.
         loop_failures: the state of this manager's auxiliary loops.
         peer_faults, clock_offsets: each node's broken network paths, and how many seconds its clock is ahead.
         denied_pulls, vanished_images: see `RegistryLoginMonitor`'s methods of these names.
@@ -214,8 +215,13 @@ def _record_nodes(
 ) -> None:
     for node in view.all(NODES):
         _record(findings, "node", node, _check_node(view, node, reports.get(node.id), now))
-        if node.id in silent_nodes and not node.is_down:
+        if node.id in silent_nodes and not node.is_down and not programs.has_fault(node, ProgramUse.DISK):
             _record(findings, "node", node, _check_silent_node(node, silent_nodes[node.id], now))
+        elif node.id not in reports and not node.is_down:
+            findings.undecided.add(issue_key(Condition.STATS_MISSING, node.id))
+    failing, undecided = activity_issues(view, reports, now)
+    findings.issues += failing
+    findings.undecided |= undecided
 
 
 def _record_receivers(
@@ -408,7 +414,7 @@ def _check_silent_node(node: Node, silent_s: float, now: float) -> _Checks:
     if silent_s < STATS_GRACE_S:
         yield Condition.STATS_MISSING
     else:
-        summary, found = "sends no stats, which keeps services from scaling down", advice.for_missing_stats(node)
+        summary, found = "sends no stats", advice.for_missing_stats(node)
         yield _IssueDetails(Condition.STATS_MISSING, Severity.WARNING, summary, found, now - silent_s)
 
 

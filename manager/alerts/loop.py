@@ -22,6 +22,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.alerts.receivers import Alert, AlertMute, AlertReceiver, ReceiverKind
 from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.util.ids import RandomBytes, new_id
 
@@ -98,6 +99,7 @@ class AlertLoop:
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))
 
+    @must_finish
     async def _reconcile(self, timers: IssueTimers) -> None:
         """Start and end alerts, and delete expired mutes and the alerts of removed receivers."""
         alerts, receivers, now = self._store.view().all(ALERTS), self._receivers(), self._clock.now()

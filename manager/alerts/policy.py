@@ -55,6 +55,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.MTU_BLACK_HOLE: 30.0,
     Condition.PACKET_LOSS: 120.0,
     Condition.CONTROL_LOOP_FAILED: 0.0,
+    Condition.BACKGROUND_WORK_FAILED: 0.0,  # the node has already waited
     Condition.UPGRADE_PAUSED: 0.0,
     Condition.REBOOT_STUCK: 0.0,
     Condition.OPERATION_WAITING: 0.0,

@@ -19,6 +19,7 @@ from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials, FixedKeychain
 from swarmpy.registry.errors import DENIED_CODES, PRIVATE_IMAGE_CODES
 from swarmpy.registry.reference import parse_reference
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
@@ -92,6 +93,7 @@ class RegistryLoginMonitor:
                 digests_due_s[pull] = now_s + await self._check_digest(pull)
             await self._clock.sleep(POLL_INTERVAL_S)
 
+    @must_finish
     async def _check_login(self, auth: RegistryAuth, images: Collection[str]) -> None:
         try:
             denied = await self._find_denied(auth, images)
@@ -100,6 +102,7 @@ class RegistryLoginMonitor:
         else:
             self._is_denied |= {_Pull(auth, image): image in denied for image in images}
 
+    @must_finish
     async def _check_digest(self, pull: _Pull) -> float:
         """Check a digest, and return the seconds until its next check."""
         try:

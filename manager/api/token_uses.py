@@ -16,6 +16,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TOKEN_USES, TOKENS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access.users import TokenUse
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
@@ -54,6 +55,7 @@ class TokenUseRecorder(access_pb2_grpc.TokenUseWriterServicer):
                 except SwarmError as error:
                     _log.info("token_uses_not_stored", reason=error.message)
 
+    @must_finish
     async def _flush(self) -> None:
         request = pb.StoreTokenUsesRequest(used_at=dict(itertools.islice(self._pending.items(), MAX_USES_PER_FLUSH)))
 

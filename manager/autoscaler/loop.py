@@ -18,6 +18,7 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.spec.autoscaling import ScalingDecision
 from swarmpy.model.workload.service import Service
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock, wait_with_timeout
 
 CHECKS_PER_REPORT: Final = 5
@@ -83,6 +84,7 @@ class Autoscaler:
         }
         return bool(self._tracked)
 
+    @must_finish
     async def _check_load(self) -> None:
         if not self._tracked:
             return

@@ -29,6 +29,7 @@ from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.util.aio.cancellation import race
+from swarmpy.util.aio.stalls import excused
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import new_id, short_id
 
@@ -74,7 +75,8 @@ class Histories:
                 if self._retry_at_s.get(status_id, 0.0) <= self._clock.monotonic():
                     self._retry_at_s.pop(status_id, None)
                     try:
-                        await self._begin(status_id)
+                        with excused():  # a target that hangs makes the backups overdue
+                            await self._begin(status_id)
                     except SwarmError as error:  # the next backup reports it
                         _log.info("backups_not_listed", id=status_id, reason=error.message)
                         self._retry_at_s[status_id] = self._clock.monotonic() + RETRY_INTERVAL_S

@@ -43,6 +43,7 @@ from swarmpy.model.networking.certificate import INTERNAL_ROOT, IssuerKey
 from swarmpy.model.networking.route import TlsMode
 from swarmpy.security.server_certificates import issue_internal, new_internal_root, parse_bundle
 from swarmpy.security.x509 import RootCaKeyPair, validity
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import WALL_POLL_INTERVAL_S, Clock, wait_with_timeout
 from swarmpy.util.ids import RandomBytes
 
@@ -93,6 +94,7 @@ class CertificateLoop:
             if affects_routes(await watch.next()):
                 self._changed.set()
 
+    @must_finish
     async def _reconcile(self, group: asyncio.TaskGroup) -> float | None:
         """Start the certificate work that is due.
 

@@ -10,6 +10,7 @@ import math
 from collections.abc import Iterable
 from typing import Final
 
+from swarmpy.util.aio.stalls import note_progress
 from swarmpy.util.clock import Clock
 
 MAX_UNTHROTTLED_NODES: Final = 100
@@ -57,4 +58,5 @@ class ReconnectTracker:
             len(self._missing) > MAX_UNTHROTTLED_NODES
             and self._clock.monotonic() - self._last_connect_s < IDLE_TIMEOUT_S
         ):
+            note_progress()
             await self._clock.sleep(_POLL_INTERVAL_S)

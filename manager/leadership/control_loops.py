@@ -3,6 +3,10 @@
 An essential loop, such as the scheduler, shares its fate with the term: if it fails, all loops stop and another manager
 takes over (`ControlLoopSupervisor`). That does not help against a bug that depends on stored data, which fails on every
 leader. So each loop that scheduling can do without is auxiliary, and is restarted on its own (`AuxiliaryLoops`).
+
+A loop hangs if its work makes no progress for `HANG_S` (see `swarmpy.util.aio.stalls`). An auxiliary loop is then
+restarted, as if it had failed. An essential one is only reported (`ReportedLoop`), because stopping it would
+interrupt every node's session.
 """
 
 from __future__ import annotations
@@ -14,13 +18,15 @@ from typing import Final, Protocol
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, EssentialLoop, Loop, LoopFailure
 from swarmpy.manager.leadership.loop_failure import is_log_full_error
 from swarmpy.manager.raft.log.errors import LogFailedError
 from swarmpy.manager.raft.types import LeadershipStatus
+from swarmpy.util.aio.cancellation import race
 from swarmpy.util.aio.exception_groups import leaf_exceptions, most_severe_exception
+from swarmpy.util.aio.stalls import TICK_S, Position, StallDetector
 from swarmpy.util.backoff import exponential_s
-from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.clock import Clock, until_tick_s
 
 log = structlog.get_logger()
 
@@ -29,6 +35,9 @@ MAX_RESTART_DELAY_S: Final = 30.0
 RECOVERY_S: Final = 360.0
 """How long a restarted loop must run to count as recovered. The rollout analysis can take five minutes to fail
 again."""
+HANG_S: Final = 300.0
+"""It is less than `RECOVERY_S`, so that a loop that hangs after each restart has one lasting issue."""
+_HANG: Final = f"a hang: no progress for {HANG_S / 60:g} minutes"
 MAX_UNREPORTED_RETRIES: Final = 10
 """How many times in a row a loop is restarted after a leadership error before the failure is reported.
 
@@ -132,16 +141,19 @@ class AuxiliaryLoops:
         loops: a factory for each loop, called at every start. If a factory returns the same object again, that object
             must reset its state when its `run` ends.
         failures: a shared dict in which this class records each loop's current failure.
+        writes: see `Store.write_position`.
     """
 
     def __init__(
         self,
         loops: Mapping[AuxiliaryLoop, Callable[[], ControlLoop]],
-        failures: dict[AuxiliaryLoop, LoopFailure | None],
+        failures: dict[Loop, LoopFailure | None],
         node_id: str,
         clock: Clock,
+        writes: Position = lambda: None,
     ) -> None:
         self._loops, self._failures, self._node_id, self._clock = loops, failures, node_id, clock
+        self._writes = writes
 
     async def run(self) -> None:
         self._failures |= dict.fromkeys(self._loops)
@@ -158,25 +170,87 @@ class AuxiliaryLoops:
         while True:
             started_s = self._clock.monotonic()
             error = await self._run_until_failure(loop)
-            _log_failure(loop.label, error)
             retries = 1 if self._clock.monotonic() - started_s > MAX_RESTART_DELAY_S else retries + 1
-            if retries <= MAX_UNREPORTED_RETRIES and all(map(_is_leadership_error, leaf_exceptions(error))):
-                await self._clock.sleep(FIRST_RESTART_DELAY_S)
-                continue
-            before = self._failures.get(loop)
-            since, count = (self._clock.now(), 0) if before is None else (before.since, before.count)
-            self._failures[loop] = LoopFailure(self._node_id, since, count + 1, _describe(error))
-            await self._clock.sleep(exponential_s(count, base_s=FIRST_RESTART_DELAY_S, cap_s=MAX_RESTART_DELAY_S))
+            if error is not None:
+                _log_failure(loop.label, error)
+                if retries <= MAX_UNREPORTED_RETRIES and all(map(_is_leadership_error, leaf_exceptions(error))):
+                    await self._clock.sleep(FIRST_RESTART_DELAY_S)
+                    continue
+                self._record(loop, _describe(error))
+            count = failure.count if (failure := self._failures.get(loop)) else 1
+            await self._clock.sleep(exponential_s(count - 1, base_s=FIRST_RESTART_DELAY_S, cap_s=MAX_RESTART_DELAY_S))
 
-    async def _run_until_failure(self, loop: AuxiliaryLoop) -> Exception:
+    def _record(self, loop: AuxiliaryLoop, error: str) -> None:
+        before = self._failures.get(loop)
+        since, count = (self._clock.now(), 0) if before is None else (before.since, before.count)
+        self._failures[loop] = LoopFailure(self._node_id, since, count + 1, error)
+
+    async def _run_until_failure(self, loop: AuxiliaryLoop) -> Exception | None:
+        """Return the loop's failure, or None if it hung. A hang is recorded at once, since stopping may hang too."""
+        stalls = StallDetector()
         # Run the loop in its own task. Otherwise a loop that fails while it is being cancelled would swallow this
         # task's cancellation.
         async with asyncio.TaskGroup() as group:
-            attempt = group.create_task(_catch_failure(self._loops[loop]))
-            await wait_with_timeout(self._clock, RECOVERY_S, asyncio.wait([attempt]))
-            if not attempt.done() and self._failures.pop(loop, None) is not None:
-                log.info("loop_recovered", loop=loop.label)
+            with stalls.receiving():
+                attempt = group.create_task(_catch_failure(self._loops[loop]))
+            recovery = group.create_task(self._record_recovery(loop, stalls))
+            hang = group.create_task(_watch_for(stalls, self._writes, self._clock, is_hung=True))
+            done, _ = await asyncio.wait([attempt, hang], return_when=asyncio.FIRST_COMPLETED)
+            for task in (attempt, recovery, hang):
+                task.cancel()
+            if attempt not in done:
+                log.error("loop_failed", loop=loop.label, reason=_HANG)
+                self._record(loop, _HANG)
+                return None
         return AssertionError("the loop cancelled itself") if attempt.cancelled() else attempt.result()
+
+    async def _record_recovery(self, loop: AuxiliaryLoop, stalls: StallDetector) -> None:
+        await self._clock.sleep(RECOVERY_S)
+        while stalls.stalled_s:
+            await self._clock.sleep(TICK_S)
+        if self._failures.pop(loop, None) is not None:
+            log.info("loop_recovered", loop=loop.label)
+
+
+class ReportedLoop:
+    """Runs an essential loop, and records a failure for as long as it hangs. The arguments are `AuxiliaryLoops`'."""
+
+    def __init__(
+        self,
+        name: EssentialLoop,
+        loop: ControlLoop,
+        failures: dict[Loop, LoopFailure | None],
+        node_id: str,
+        clock: Clock,
+        writes: Position,
+    ) -> None:
+        self._name, self._loop, self._failures = name, loop, failures
+        self._node_id, self._clock, self._writes = node_id, clock, writes
+
+    async def run(self) -> None:
+        stalls = StallDetector()
+        try:
+            with stalls.receiving():
+                await race(self._loop.run(), self._report_hangs(stalls))
+        finally:
+            self._failures.pop(self._name, None)
+
+    async def _report_hangs(self, stalls: StallDetector) -> None:
+        while True:
+            await _watch_for(stalls, self._writes, self._clock, is_hung=True)
+            log.error("loop_failed", loop=self._name.label, reason=_HANG)
+            self._failures[self._name] = LoopFailure(self._node_id, self._clock.now(), 1, _HANG)
+            await _watch_for(stalls, self._writes, self._clock, is_hung=False)
+            del self._failures[self._name]
+
+
+async def _watch_for(stalls: StallDetector, writes: Position, clock: Clock, *, is_hung: bool) -> None:
+    """Return once the loop hangs, or no longer does. Time in which the store itself is stuck is not the loop's."""
+    while (stalls.stalled_s >= HANG_S) != is_hung:
+        before = writes()
+        await clock.sleep(until_tick_s(clock, TICK_S))
+        if before is None or before != writes():
+            stalls.tick()
 
 
 async def _catch_failure(create: Callable[[], ControlLoop]) -> Exception:

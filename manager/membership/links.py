@@ -34,6 +34,7 @@ from swarmpy.manager.raft.types import NO_MEMBER, RaftStatus
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.model.cluster.node import Node
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock, until_tick_s
 
 # ruff: noqa: N802  # the method has the name that the proto gives it
@@ -117,6 +118,7 @@ class LinkMonitor:
                 count = 0
                 await hand_over(self._raft, f"member {successor} reaches managers that this one cannot", successor)
 
+    @must_finish
     async def _find_successor(self) -> int:
         managers = self._store.view().find(NODES, "group", MANAGERS)
         candidates = {node.manager.raft_id for node in managers if node.manager and can_take_over(node)}

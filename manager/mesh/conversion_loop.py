@@ -21,6 +21,7 @@ from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.networking.ping import PingResult
+from swarmpy.util.aio.stalls import excused
 from swarmpy.util.clock import Clock
 
 _log: Final = structlog.get_logger()
@@ -89,7 +90,8 @@ class MeshConverter:
         return retry_s
 
     async def _broken_pairs(self, view: StoreView) -> list[str]:
-        return conversion.pair_problems(await self._test_pairs(conversion.live_nodes(view), get_cluster(view).spec))
+        with excused():  # each probe has a deadline, but a large swarm has many pairs
+            return conversion.pair_problems(await self._test_pairs(conversion.live_nodes(view), get_cluster(view).spec))
 
     def _plan(self, view: StoreView) -> Node | Cluster | None:
         return conversion.next_change(view, self._raft.status(), self._clock.now())

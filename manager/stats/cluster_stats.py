@@ -24,6 +24,7 @@ from swarmpy.model.reports.stats_report import MAX_REPORT_BYTES, MIN_PERIOD_S, S
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
+from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock
 
 log = structlog.get_logger()
@@ -34,6 +35,7 @@ MAX_ROWS_PER_S: Final = 4000
 """Report rows that the leader handles per second, across all nodes. A cluster with more is sampled less often."""
 ROWS_PER_MESSAGE: Final = 50
 """Receiving a report costs about as much as this many of its rows."""
+UNREPORTED_AFTER_S: Final = 300.0
 _BATCH_SIZE: Final = 50  # nodes or services that are summed between yields to the event loop
 _REUSE_FRACTION: Final = 0.2  # cached sums are reused for this fraction of the reporting period
 _DECODER: Final = msgspec.msgpack.Decoder(StatsReport)
@@ -58,6 +60,7 @@ class ClusterStats:
         self._node_history = UsageHistory(NODE_HISTORY_BYTES)
         self._services: dict[str, ServiceStats] = {}
         self._services_expire_s = float("-inf")
+        self._unreported_s: dict[str, float] = {}
 
     async def run(self) -> None:
         """Record history until cancelled, then forget everything."""
@@ -84,9 +87,17 @@ class ClusterStats:
         self._errors.record(counts, now_s)
         self._releases.record(counts)
 
+    @must_finish
     async def record_history(self) -> None:
         """Add the current usage to the history, and adapt the period to the size of the reports."""
         self._table.prune(self._store.view(), self._clock.monotonic())
+        samples, nodes = self.samples(), self._store.view().all(NODES)
+        unreported = (node for node in nodes if node.id not in samples and not node.is_down)
+        self._unreported_s = {  # counted in periods, so that a pause of this manager adds nothing
+            node.id: self._unreported_s.get(node.id, 0.0) + self.period_s
+            for node in unreported
+            if not node.description.is_outdated
+        }
         rows = sum(size + ROWS_PER_MESSAGE for size in self._table.report_sizes())
         self.period_s = round_period_s(rows / MAX_ROWS_PER_S)
         self._errors.judge(self._clock.monotonic(), self.period_s)
@@ -111,6 +122,10 @@ class ClusterStats:
     def silent_nodes(self) -> list[Node]:
         """Return the nodes that may serve clients and are not down, but whose report is overdue."""
         return self._table.silent_nodes(self._store.view(), self._clock.monotonic())
+
+    def unreported_nodes(self) -> dict[str, float]:
+        """Return the nodes that are up but have sent no report for a long time, with that time in seconds."""
+        return {node_id: seconds for node_id, seconds in self._unreported_s.items() if seconds >= UNREPORTED_AFTER_S}
 
     def reports(self) -> dict[str, StatsReport]:
         """Return the nodes' current reports, by node id."""

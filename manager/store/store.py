@@ -49,6 +49,7 @@ from swarmpy.manager.store.view import (
     StoreView,
 )
 from swarmpy.manager.store.watch import CommitHistory, CommitSelector, CompactedError, Watch
+from swarmpy.util.aio.stalls import note_progress
 
 HISTORY_CHANGES: Final = 50_000
 HISTORY_BYTES: Final = 64 * 1024 * 1024
@@ -98,6 +99,10 @@ class Store:
     def index(self) -> int:
         """The log index of the last applied entry."""
         return self._state.index
+
+    def write_position(self) -> int | None:
+        """Return a number that changes whenever a write is applied, or None if no write is pending."""
+        return None if self._queue.tail is None else self.index
 
     def view(self) -> StoreView:
         """Return a read-only view of the applied state, valid until the next await."""
@@ -246,6 +251,7 @@ class Store:
 
     def _transact(self, change: Callable[[Transaction], R], request_id: str) -> tuple[R, PendingTransaction | None]:
         """Run `change` on the overlay and queue it; return its result and what was queued, if anything."""
+        note_progress()
         transaction = OverlayTransaction(self._overlay, self._limits)
         try:
             result = change(transaction)

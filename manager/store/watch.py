@@ -13,6 +13,7 @@ import structlog
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import Table
+from swarmpy.util.aio.stalls import working
 from swarmpy.util.clock import Clock, wait_with_timeout
 
 log = structlog.get_logger()
@@ -50,6 +51,7 @@ class Watch:
         self._tables = tables
         self._read = since
         self._pending = False
+        self._uses = 0
         self._waiter: asyncio.Future[None] | None = None
 
     def __enter__(self) -> Self:
@@ -84,6 +86,7 @@ class Watch:
 
     def poll(self) -> Commit | None:
         """Return the next commit if it is there already. Raises CompactedError as `next` does."""
+        self._uses += 1
         while self._pending:
             if self._read < self._history.first - 1:
                 raise CompactedError(max(self._read, 0), self._history.last)
@@ -101,6 +104,7 @@ class Watch:
     async def wait(self) -> None:
         """Wait until `poll` may have a commit or an error. Only one task may wait at a time."""
         assert self._waiter is None, "only one task may wait for a watch"
+        self._uses += 1
         if self._pending:
             return
         self._waiter = asyncio.get_running_loop().create_future()
@@ -108,6 +112,10 @@ class Watch:
             await self._waiter
         finally:
             self._waiter = None
+
+    def position(self) -> int | None:
+        """Return a number that changes whenever the reader returns to this watch, or None while it is waiting."""
+        return self._uses if self._waiter is None else None
 
     def on_commit(self, revision: int, tables: frozenset[Table[Any]]) -> None:
         """Notify the watch of a new commit. If it is caught up, it skips commits to other tables without waking."""
@@ -204,10 +212,12 @@ async def keep_watching(
 
     `follow` must begin by reading the store. If it does so before its first await, the watch delivers exactly the
     changes made after that read. `name` identifies the caller in the log.
+
+    `follow` counts as stalled while it neither returns to the watch nor writes; see `swarmpy.util.aio.stalls`.
     """
     while True:
         try:
-            with store.watch(*tables) as watch:
+            with store.watch(*tables) as watch, working(watch.position):
                 await follow(watch)
         except CompactedError as error:
             log.info("watch_restarted", loop=name, reason=error.message)

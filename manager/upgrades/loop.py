@@ -24,6 +24,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.upgrades import plan
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.cluster.upgrade import NOT_INSTALLED, UPGRADE_ID, NodeUpgrade, Upgrade, UpgradeStep, upload_name
+from swarmpy.util.aio.stalls import excused, note_progress
 from swarmpy.util.clock import Clock
 
 if TYPE_CHECKING:
@@ -82,7 +83,8 @@ class UpgradeRunner:
                 case plan.SavePlan(changed):
                     await self._save(changed)
                 case plan.Stage(nodes):
-                    await self._run_on_nodes(upgrade, nodes, self._stage)
+                    with excused():  # an upload can be slow, and has its own deadline
+                        await self._run_on_nodes(upgrade, nodes, self._stage)
                 case plan.Switch(nodes):
                     await self._run_on_nodes(upgrade, nodes, self._switch)
                 case HandOver():
@@ -186,6 +188,7 @@ class UpgradeRunner:
         async def prune(node_id: str) -> None:
             try:
                 async with limit, self._connect(node_id) as releases:
+                    note_progress()
                     await releases.prune()
             except SwarmError as error:  # the next upgrade tries again
                 _log.warning("releases_not_pruned", node=node_id, reason=error.message)

@@ -32,6 +32,7 @@ STOP_GRACE_S = 10.0
 BACKOFF_INITIAL_S = 0.1
 BACKOFF_MAX_S = 5.0
 BACKOFF_RESET_S = 10.0  # running this long resets the backoff
+STABLE_S = 600.0  # running this long ends a series of crashes
 
 STOPPED = "stopped"
 RUNNING = "running"
@@ -92,7 +93,7 @@ class ChildProcess:
         self._since_s = 0.0
         self._started_s = 0.0
         self._delay_s = 0.0
-        self._restarts = 0
+        self._restarts = self._crashes = 0
         self._last_exit = ""
         self._error = ""
         self._should_run = False
@@ -194,10 +195,14 @@ class ChildProcess:
             "pid": self.pid or None,
             "state": self.state,
             "restarts": self._restarts,
+            "crashes": self._recent_crashes(),
             "since": self._since_s,
             "last_exit": self._last_exit,
             "error": self._error,
         }
+
+    def _recent_crashes(self) -> int:
+        return self._crashes if self._loop.monotonic() - self._started_s < STABLE_S else 0
 
     def check(self) -> None:
         """Handle the process's exit, if it has exited."""
@@ -272,6 +277,7 @@ class ChildProcess:
         self._last_exit = self._describe_exit(status)
         # The exit status of a reattached process is often unknown.
         is_failure = self.state != STOPPING and status not in (0, None)
+        self._crashes = self._recent_crashes() + 1 if is_failure else 0
         log_line(f"swarmpyd: {self.name}, pid {self.pid}: {self._last_exit}", "warning" if is_failure else "info")
         self._loop.remove(self._pidfd)
         os.close(self._pidfd)

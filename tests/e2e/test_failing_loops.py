@@ -15,7 +15,7 @@ from scripts.cluster import command_line, until
 from scripts.cluster.network import LoopbackBlock
 from swarmpy.client import Client
 from swarmpy.manager import gc_tuning
-from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
+from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, EssentialLoop
 from swarmpy.manager.api import token_uses
 from swarmpy.manager.leadership import control_loops, full_log
 from swarmpy.manager.manager import serve
@@ -27,6 +27,7 @@ from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.spec.service_spec import ContainerSpec, ServiceSpec, TaskSpec
 from swarmpy.security import identity as identities
 from swarmpy.util.addresses import Address
+from swarmpy.util.aio import stalls
 from swarmpy.util.clock import SystemClock
 from tests.support.new_cluster import new_cluster_state
 
@@ -127,3 +128,49 @@ async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, m
         status = await client.cluster.consensus()
         assert (status.term, status.failing_loops) == (term, "")
     assert not bug.open_watches
+
+
+POLLING_LOOPS = {
+    *("alert_delivery", "alerts", "autoscaler", "event_history", "full_log", "manager_links", "move_notices"),
+    *("registry_logins", "stats", "token_reaper", "token_uses", "user_port"),
+}
+
+
+@pytest.mark.usefixtures("unrendered_logs")
+async def test_every_loop_that_follows_the_store_is_reported_when_it_hangs(tmp_path, monkeypatch):
+    monkeypatch.setattr(gc_tuning, "freeze_objects", lambda: None)
+    for module in (stalls, control_loops):
+        monkeypatch.setattr(module, "TICK_S", 0.02)
+    monkeypatch.setattr(control_loops, "HANG_S", 0.2)
+    monkeypatch.setattr(control_loops, "MAX_RESTART_DELAY_S", 0.1)
+    monkeypatch.setattr(control_loops, "RECOVERY_S", 1.0)
+    bug, works, wait, reported = Bug(monkeypatch), asyncio.Event(), Watch.wait, set()
+    bug.is_on = False
+    works.set()
+
+    async def hanging_wait(watch):
+        await works.wait()
+        await wait(watch)
+
+    monkeypatch.setattr(Watch, "wait", hanging_wait)
+    async with manager(tmp_path) as client:
+
+        async def hung():
+            return {issue.key for issue in await client.cluster.issues() if "a hang" in issue.cause}
+
+        async def all_are_reported():
+            reported.update(await hung())
+            loops = (*AuxiliaryLoop, *EssentialLoop)
+            return reported >= {loop.issue_key for loop in loops if loop.name.lower() not in POLLING_LOOPS}
+
+        async def none_hangs():
+            return not await hung()
+
+        await client.services.create(ServiceSpec(name="web", task=TaskSpec(container=ContainerSpec(image="web"))))
+        await until(client.tasks.list, what="the loops are running")
+        works.clear()
+        for watch in bug.open_watches:
+            watch.wake()
+        await until(all_are_reported, what="every loop is reported")
+        works.set()
+        await until(none_hangs, what="the issues have ended")

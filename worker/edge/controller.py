@@ -14,12 +14,14 @@ import structlog
 
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, EndpointsUpdate, PublishMode, Transport
 from swarmpy.model.reports.stats_report import RouteSample, Traffic
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.util.files import write_atomic
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.edge.action_sockets import PasswordChecker, listen_for_wake_requests
 from swarmpy.worker.edge.admission import ADMISSION_MAPS, LocalSourceReader, desired_admission, plan_admission
@@ -287,7 +289,8 @@ class EdgeController:
             )
             while True:
                 self._wake.clear()
-                await self._run_pass()
+                with attempt(Activity.HOST_CHECKS, "routes"):
+                    await self._run_pass()
                 is_starting = self._contents is None and self._process.is_listening and not self.status[1]
                 delay_s = BUSY_POLL_S if self.busy or is_starting else until_tick_s(self._clock, IDLE_POLL_S)
                 await wait_with_timeout(self._clock, delay_s, self._wake.wait())

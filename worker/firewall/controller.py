@@ -9,10 +9,12 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.cluster.firewall import FirewallReport, FirewallSettings, PortRule
 from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, NodeAddress, ServicePort
 from swarmpy.model.networking.mesh import MeshConfig
 from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.firewall import plan
 from swarmpy.worker.firewall.plan import NeededRules
 from swarmpy.worker.firewall.rules import NodeUfwRules
@@ -120,13 +122,14 @@ class FirewallController:
             else:
                 await self._changed.wait()
             self._changed.clear()
-            async with self._lock:
-                try:
-                    await self._reconcile()
-                except SwarmError as error:
-                    if self.report is None or self.report.problem != error.message:
-                        _log.warning("firewall_not_in_force", error=error.message)
-                    self.report = FirewallReport(problem=error.message)
+            with attempt(Activity.HOST_CHECKS, "firewall"):
+                async with self._lock:
+                    try:
+                        await self._reconcile()
+                    except SwarmError as error:
+                        if self.report is None or self.report.problem != error.message:
+                            _log.warning("firewall_not_in_force", error=error.message)
+                        self.report = FirewallReport(problem=error.message)
             self._checked.set()
             if self._is_managed:
                 await self._clock.sleep(MIN_INTERVAL_S)

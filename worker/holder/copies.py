@@ -16,11 +16,13 @@ import structlog
 from swarmpy.api.v1 import swarm_images_pb2 as pb
 from swarmpy.api.v1 import swarm_images_pb2_grpc
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.swarm_image import ImageBlob, SwarmImage
 from swarmpy.registry.reference import parse_reference
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.util.clock import Clock
 from swarmpy.util.units import human_bytes
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.holder.blobs import HeldBlobs
 from swarmpy.worker.holder.unpacking import KEEP_S, UnpackedUploads
@@ -125,7 +127,8 @@ class ImageCopies(swarm_images_pb2_grpc.NodeImageCopiesServicer):
         while True:
             await self._may_have_blobs.wait()
             try:
-                await self.report()
+                with attempt(Activity.IMAGE_COPIES):
+                    await self.report()
             except SwarmError as error:
                 _log.info("swarm_images_not_reported", reason=error.message)
             await self._clock.sleep(REPORT_INTERVAL_S)

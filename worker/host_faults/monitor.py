@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.daemon import haproxy
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.cluster.host_programs import (
     CONTAINERD_USES,
     DISK,
@@ -29,6 +30,7 @@ from swarmpy.reasons import Reason
 from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.util.files import make_directory, write_atomic
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.containerd.instance import ContainerdInstance
 from swarmpy.worker.host_faults import packages, table
 from swarmpy.worker.host_faults.containerd import ContainerdObservation, ContainerdRestartPolicy
@@ -169,7 +171,8 @@ class ProgramMonitor:
                 ]
                 if tests:
                     await wait_with_timeout(self._clock, TEST_WAIT_S, asyncio.wait(tests))
-                await self._update_faults()
+                with attempt(Activity.HOST_CHECKS, "programs"):
+                    await self._update_faults()
                 self.is_checked.set()
                 idle_s = until_tick_s(self._clock, CHECK_INTERVAL_S)
                 await self._clock.sleep(UPGRADE_CHECK_INTERVAL_S if self._containerd.is_waiting else idle_s)

@@ -17,9 +17,12 @@ from swarmpy.api.v1 import service_images_pb2, service_images_pb2_grpc
 from swarmpy.daemon.node_file import ImageGc
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.event_bus import EventBus
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.registry.reference import parse_reference
+from swarmpy.util.aio.stalls import note_progress
 from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.image.catalog import ImageEntry
 from swarmpy.worker.image.store import ImageStore
@@ -78,8 +81,9 @@ class ImageGarbageCollector:
         await self._clock.sleep(INTERVAL_S)  # containerd and the session with the managers start first
         while True:
             try:
-                images = await self._images()
-                await self.collect(images)
+                with attempt(Activity.IMAGE_GC):
+                    images = await self._images()
+                    await self.collect(images)
             except SwarmError as error:
                 self._report(error.message)
                 await self._clock.sleep(INTERVAL_S)
@@ -138,6 +142,7 @@ class ImageGarbageCollector:
 
     async def _remove(self, images: ImageStore, row: ImageEntry, reason: str) -> None:
         # Check just before each removal that no service uses the image, since services can change during a long pass.
+        note_progress()
         if await self._service_images(row.names) or not await images.catalog.collect(row):
             return
         self.removed[reason] += 1

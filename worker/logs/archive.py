@@ -19,10 +19,13 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.logs.search import LoggedTask
 from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
+from swarmpy.util.aio.stalls import note_progress
 from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.util.files import write_atomic
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.logs.retention import KeptLog, TaskEnding, is_first_failure, missing_space_bytes, plan_eviction
 from swarmpy.worker.logs.stored_file import list_oldest_first, open_newest_first
@@ -109,9 +112,10 @@ class LogArchive:
         """Delete the logs that have expired or exceed the size limit, and retry writes that hit a full disk."""
         await self._load()
         try:
-            async with self._writing:
-                await self._evict()
-                await self._save()
+            with attempt(Activity.LOG_CLEANUP, "removed tasks"):
+                async with self._writing:
+                    await self._evict()
+                    await self._save()
         except OSError as error:
             _log.warning("kept_logs_cleanup_failed", error=str(error))
 
@@ -129,6 +133,7 @@ class LogArchive:
         plan = plan_eviction(tuple(self._logs.values()), self.settings, missing_bytes, now)
         for log, excess_bytes in await run_tree_operation(list, plan):
             await self._shrink(log, excess_bytes)
+            note_progress()
             if log.ending.at + self.settings.retention_s > now:
                 _log.info("kept_log_evicted", task=log.task.id, service=log.task.service, disk_full=missing_bytes > 0)
 

@@ -16,11 +16,13 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.logs.requests import KeptRequest
 from swarmpy.model.logs.search import LoggedRoute
 from swarmpy.model.logs.settings import LogSettings
 from swarmpy.util.clock import Clock
 from swarmpy.util.files import write_atomic
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.logs.file import LogBlock, LogFile, LogOptions
 from swarmpy.worker.logs.format import Stream
@@ -70,8 +72,9 @@ class RequestLogStore:
 
     async def tidy(self) -> None:
         try:
-            async with self._writing:
-                await run_tree_operation(self._evict, self._clock.now() - self._settings().retention_s)
+            with attempt(Activity.LOG_CLEANUP, "requests"):
+                async with self._writing:
+                    await run_tree_operation(self._evict, self._clock.now() - self._settings().retention_s)
         except OSError as error:
             _log.warning("request_logs_cleanup_failed", error=str(error))
 

@@ -17,6 +17,7 @@ from swarmpy.api.v1.edge_pb2 import EdgeStatus, EdgeUpdate
 from swarmpy.daemon.node_address import LOST_ADDRESS_FIX, is_local_address
 from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.model.cluster.firewall import PortRule
+from swarmpy.model.cluster.host_programs import ProgramUse, faults_for
 from swarmpy.model.cluster.node import NodeSecurity
 from swarmpy.model.reports.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.model.states import NodeRole, TaskState
@@ -40,6 +41,7 @@ from swarmpy.worker.membership.departure import NodeDeparture
 from swarmpy.worker.membership.description import NodeDescriber
 from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.metrics_endpoint import MetricsEndpoint
+from swarmpy.worker.membership.process_checks import ProcessChecks, read_processes, read_snapshot_problem
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
@@ -216,7 +218,20 @@ class ClusterComponents:
         disk = report.disk and self._disk_consumers.with_consumers(report.disk)
         evicted = self.runner.last_evicted(Reason.OUT_OF_MEMORY, RECENT_EVICTION_S)
         unsaved = () if self._runtime.containers is None else self._runtime.containers.unsaved_files.report()
+        report = replace(report, activity_faults=self._runtime.activities.faults())
         return replace(report, disk=disk, evicted_task=evicted[:MAX_NAME_LENGTH], unsaved_files=unsaved)
+
+    async def _watch_activities(self) -> None:
+        def is_explained() -> bool:
+            """Return whether the node is down, or has a fault that would make most of its background work fail."""
+            faults = faults_for(self._runtime.programs.faults, (ProgramUse.DISK, ProgramUse.CONTAINERS))
+            return bool(faults) or not self.session.connected_to
+
+        readers = (partial(read_processes, self._node_env), partial(read_snapshot_problem, self._node_env))
+        checks = ProcessChecks(*readers, self.endpoints.counters, self._runtime.ping_task_host, self._clock)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(checks.run())
+            group.create_task(self._runtime.activities.run(self._clock, is_explained))
 
     async def run(self) -> None:
         """Run the components until cancelled. Tasks keep running after the worker exits."""
@@ -236,6 +251,7 @@ class ClusterComponents:
                 group.create_task(self._peers.run())
                 group.create_task(self._overlays.run())
                 group.create_task(self._disk_consumers.run())
+                group.create_task(self._watch_activities())
                 group.create_task(self._peer_faults.run(EchoResponder(self.session.on_move_notice)))
                 if not self.credentials.identity.is_locked:  # unlocking replaces this instance with a new one
                     group.create_task(self.session.run(self.credentials))

@@ -16,12 +16,14 @@ import structlog
 from swarmpy.api.v1 import node_pb2 as pb
 from swarmpy.api.v1 import node_pb2_grpc
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.dial import manager_channel, unix_channel
 from swarmpy.rpc.status import to_error
 from swarmpy.security.identity import Identity
 from swarmpy.util.backoff import exponential_s
 from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.worker.concurrency.activities import attempt
 
 log = structlog.get_logger()
 
@@ -98,9 +100,10 @@ class NodeCertificateRenewer:
                 await wait_with_timeout(self._clock, min(wait_s, MAX_CHECK_INTERVAL_S), self._wake.wait())
                 continue
             try:
-                renewed = await self._renew(self._identity())
-                # The list of managers may have changed meanwhile.
-                await self._save(msgspec.structs.replace(renewed, managers=self._identity().managers))
+                with attempt(Activity.CERTIFICATE):
+                    renewed = await self._renew(self._identity())
+                    # The list of managers may have changed meanwhile.
+                    await self._save(msgspec.structs.replace(renewed, managers=self._identity().managers))
             except SwarmError as error:
                 log.warning("certificate_renewal_failed", reason=error.message, expires_at=self._identity().expires_at)
                 failures += 1

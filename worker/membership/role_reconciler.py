@@ -9,8 +9,10 @@ from typing import Final, Protocol
 import structlog
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.states import NodeRole
 from swarmpy.util.clock import Clock
+from swarmpy.worker.concurrency.activities import attempt
 
 log = structlog.get_logger()
 
@@ -69,7 +71,8 @@ class ManagerRoleReconciler:
             self._changed.clear()
             try:
                 async with self._lock:
-                    await self._reconcile()
+                    with attempt(Activity.MANAGER):
+                        await self._reconcile()
             except SwarmError as error:
                 log.warning("manager_reconcile_failed", role=self._role().name, reason=error.message)
                 await self._clock.sleep(RETRY_S)

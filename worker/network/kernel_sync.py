@@ -12,9 +12,11 @@ from typing import Final, Protocol
 
 import structlog
 
-from swarmpy.errors import SwarmError
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.worker.concurrency.activities import attempt, record_failure
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.records import TaskNetworkConfigStore
@@ -198,12 +200,19 @@ class KernelNetworkSync:
         ports = view.private_ports if changes.private_ports or everything else None
         is_due = neighbours or vip_updates or nodes is not None or ports is not None
         try:
-            failed = await kernel.apply_changes(neighbours, vip_updates, nodes, ports) if is_due else frozenset[str]()
+            with attempt(Activity.NETWORK):
+                failed = (
+                    await kernel.apply_changes(neighbours, vip_updates, nodes, ports) if is_due else frozenset[str]()
+                )
         except SwarmError as error:
             _log.warning("network_sync_failed", error=error.message)
             self._full_sync_tasks |= self._records.rows.keys()
             self._needs_full_sync = True
             return False
+        if failed:
+            record_failure(
+                Activity.NETWORK, f"task {min(failed)}", precondition("its nftables table cannot be updated")
+            )
         self._full_sync_tasks |= failed
         if vip_updates:
             took_s = self._clock.monotonic() - started_s

@@ -9,8 +9,10 @@ from typing import TYPE_CHECKING, Final
 import structlog
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.networking.network_keys import KeyRing
 from swarmpy.util.clock import Clock
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.network.kernel_thread import NetworkThread
 
 if TYPE_CHECKING:
@@ -40,8 +42,9 @@ class NetworkKeySync:
             await self._wake.wait()
             self._wake.clear()
             try:
-                await self._thread.open()
-                await self._thread.submit(partial(_install_keys, self.ring))
+                with attempt(Activity.NETWORK, "encryption keys"):
+                    await self._thread.open()
+                    await self._thread.submit(partial(_install_keys, self.ring))
             except SwarmError as error:
                 _log.warning("network_key_install_failed", error=error.message)
                 self._wake.set()

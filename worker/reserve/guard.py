@@ -14,11 +14,13 @@ from typing import Final
 import structlog
 
 from swarmpy.linux.syscalls import lock_memory
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.reasons import Reason
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.activities import record_failure
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
 from swarmpy.worker.executor.cgroup_manager import CgroupManager, find_task_cgroup
 from swarmpy.worker.reserve.history import SAMPLE_INTERVAL_S, UsageHistory
@@ -68,6 +70,7 @@ class ReserveGuard:
                 try:
                     await self._watch()
                 except (OSError, ValueError) as error:  # no file descriptors, or an unknown kernel file format
+                    record_failure(Activity.RESERVE, str(self._meter.cgroup), error)
                     _log.error("reserve_check_failed", cgroup=str(self._meter.cgroup), error=str(error))
                 limiting.cancel()
                 await self._clock.sleep(RETRY_DELAY_S)

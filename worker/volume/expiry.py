@@ -8,9 +8,12 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.storage.removed_volume import MAX_KEPT_S, REMOVED_GLOB, deletion_time
 from swarmpy.util.aio.cancellation import race
+from swarmpy.util.aio.stalls import excused
 from swarmpy.util.clock import Clock
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.store import VolumeStore
 
@@ -37,7 +40,8 @@ async def delete_expired_volumes(catalog: VolumeCatalog, clock: Clock) -> None:
         while True:
             has_changed.clear()
             try:
-                deadlines = await asyncio.to_thread(_deadlines, catalog.local)
+                with attempt(Activity.VOLUME_EXPIRY):
+                    deadlines = await asyncio.to_thread(_deadlines, catalog.local)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))
                 await clock.sleep(CHECK_INTERVAL_S)
@@ -64,7 +68,8 @@ def _deadlines(store: VolumeStore) -> dict[str, float]:
 
 async def _delete(catalog: VolumeCatalog, name: str) -> None:
     try:
-        await catalog.remove(name, gives_up_data=False)
+        with attempt(Activity.VOLUME_EXPIRY, f"volume {name}"), excused():  # a volume can have millions of files
+            await catalog.remove(name, gives_up_data=False)
     except (SwarmError, OSError) as error:
         _log.warning("removed_volume_not_deleted", volume=name, reason=str(error))
     else:

@@ -10,10 +10,12 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.storage.mounts import is_local_device
 from swarmpy.model.storage.volume_copy import DirectoryWriter, VolumeCopy, VolumeReport
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore
@@ -63,8 +65,9 @@ async def report_local_volumes(
             changed.clear()
             mounted.clear()
             try:
-                examined |= await examine_directories(paths, volumes.directory_mounts)
-                copies = await asyncio.to_thread(_read_copies, volumes, names)
+                with attempt(Activity.VOLUME_REPORTS):
+                    examined |= await examine_directories(paths, volumes.directory_mounts)
+                    copies = await asyncio.to_thread(_read_copies, volumes, names)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))
                 scan_at_s = 0.0
@@ -103,7 +106,8 @@ async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callab
     while True:
         await clock.sleep(USE_INTERVAL_S)
         try:
-            await asyncio.to_thread(advance, in_use())
+            with attempt(Activity.VOLUME_REPORTS, "their last use"):
+                await asyncio.to_thread(advance, in_use())
         except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
             _log.warning("volume_use_not_recorded", error=str(error))
 

@@ -72,6 +72,7 @@ class Condition(enum.StrEnum):
     PACKET_LOSS = "packet_loss"
     CONTROL_LOOP_FAILED = "control_loop_failed"
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
+    BACKGROUND_WORK_FAILED = "background_work_failed"
     UPGRADE_PAUSED = "upgrade_paused"
     RULES_CHANGED = "rules_changed"
     REBOOT_STUCK = "reboot_stuck"

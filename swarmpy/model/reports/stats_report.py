@@ -9,6 +9,7 @@ from typing import Annotated, Final
 import msgspec
 
 from swarmpy.model.base import Model
+from swarmpy.model.cluster.activities import MAX_FAULTS, ActivityFault
 from swarmpy.model.networking.ping import MAX_PEER_FAULTS, PeerFault
 from swarmpy.model.storage.unsaved_files import MAX_REPORTED, UnsavedFiles
 
@@ -123,6 +124,7 @@ class StatsReport(Model, frozen=True):
         evicted_task: the last task that was evicted for lack of memory within `RECENT_EVICTION_S`, or empty.
         unsaved_files: the data that tasks have written outside their volumes; None if that is not known yet.
         lossy_peers: the lossy paths. A leader before 0.8 would take them for broken if they were in `peer_faults`.
+        activity_faults: the background work that keeps failing, or hangs.
     """
 
     period_s: Annotated[float, msgspec.Meta(ge=MIN_PERIOD_S, le=MAX_PERIOD_S)] = MIN_PERIOD_S
@@ -139,6 +141,7 @@ class StatsReport(Model, frozen=True):
     evicted_task: Name = ""
     unsaved_files: Annotated[tuple[UnsavedFiles, ...], msgspec.Meta(max_length=MAX_REPORTED)] | None = ()
     lossy_peers: Annotated[tuple[PeerFault, ...], msgspec.Meta(max_length=MAX_PEER_FAULTS)] = ()
+    activity_faults: Annotated[tuple[ActivityFault, ...], msgspec.Meta(max_length=MAX_FAULTS)] = ()
 
 
 def round_period_s(period_s: float) -> float:

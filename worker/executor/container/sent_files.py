@@ -22,6 +22,7 @@ import structlog
 
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.linux.proc import boot_id
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.sent_directories import SENT_VOLUME_LABEL, SentDirectory
@@ -34,6 +35,7 @@ from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.files import sync_file_system
 from swarmpy.util.trees import remove_tree
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.task_list import ListProcesses
 from swarmpy.worker.containerd.types import ProcessStatus
@@ -205,17 +207,18 @@ class SentFiles:
         state, now_s = self._volumes.setdefault(name, _OpenVolume()), self._clock.monotonic()
         is_forked = state.trees is not None and state.trees.is_forked
         if now_s >= state.search_at_s or (is_forked and now_s >= state.sync_at_s):
-            async with self._open(task, name, directory) as trees:
-                if now_s < state.search_at_s:
-                    state.sync_at_s = now_s + await _run(_cpu_s, trees.synchronize) / SYNC_CPU_SHARE
-                    return SYNC_INTERVAL_S
-                state.search_at_s = now_s + SLOW_SEARCH_INTERVAL_S  # stays if this fails
-                await self._adopt_copies(name, trees)
-                pause_s = await _run(_cpu_s, trees.refresh) / SEARCH_CPU_SHARE
-                state.search_at_s = now_s + max(pause_s, SLOW_SEARCH_INTERVAL_S if trees.written.data else 0.0)
-                if trees.is_forked and now_s >= state.retire_at_s and (live := await self._live_tasks(trees)):
-                    await _run(trees.retire_unused, live)
-                    await self._rescue(task, name, directory)
+            with attempt(Activity.SENT_DIRECTORIES, f"volume {name}"):
+                async with self._open(task, name, directory) as trees:
+                    if now_s < state.search_at_s:
+                        state.sync_at_s = now_s + await _run(_cpu_s, trees.synchronize) / SYNC_CPU_SHARE
+                        return SYNC_INTERVAL_S
+                    state.search_at_s = now_s + SLOW_SEARCH_INTERVAL_S  # stays if this fails
+                    await self._adopt_copies(name, trees)
+                    pause_s = await _run(_cpu_s, trees.refresh) / SEARCH_CPU_SHARE
+                    state.search_at_s = now_s + max(pause_s, SLOW_SEARCH_INTERVAL_S if trees.written.data else 0.0)
+                    if trees.is_forked and now_s >= state.retire_at_s and (live := await self._live_tasks(trees)):
+                        await _run(trees.retire_unused, live)
+                        await self._rescue(task, name, directory)
         return SYNC_INTERVAL_S if is_forked else SEARCH_INTERVAL_S
 
     async def _flush_merges(self) -> None:

@@ -23,6 +23,7 @@ import structlog
 from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import FileFate, VolumeAffinity
@@ -34,6 +35,7 @@ from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.trees import ignore_error, raise_error, walk
 from swarmpy.worker.assignments import Assignment
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, with_journals
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -109,7 +111,8 @@ class RunningTaskSearch:
         self._due_s[task.id] = now_s + SEARCH_INTERVAL_S
         await report_data(task.id)
         try:
-            files, cost_s = await run_tree_operation(_timed_search, task, await self._roots(task))
+            with attempt(Activity.UNSAVED_FILES, f"task {task.name}"):
+                files, cost_s = await run_tree_operation(_timed_search, task, await self._roots(task))
         except (SwarmError, OSError) as error:
             _log.warning("task_files_not_searched", task=task.id, error=str(error))
             return POLL_INTERVAL_S

@@ -166,7 +166,11 @@ class LogDrivers:
                 if remote is None:
                     path = self._local_syslog
                     return LogDestination(
-                        f"{source.name} to {path}", encode, partial(_connect_local_syslog, path), _DATAGRAM_BATCH_BYTES
+                        f"{source.name} to {path}",
+                        encode,
+                        partial(_connect_local_syslog, path),
+                        _DATAGRAM_BATCH_BYTES,
+                        receiver=path,
                     )
                 receiver = remote
                 make_ssl_context = partial(_make_ssl_context, options, _SYSLOG_TLS) if protocol == TLS else None
@@ -183,7 +187,7 @@ class LogDrivers:
                 make_ssl_context = partial(_make_ssl_context, {}, _SYSLOG_TLS) if receiver.protocol == TLS else None
         expects_ack = parse_bool(options.get("fluentd-request-ack", "false"))
         opener = partial(connect, receiver, make_ssl_context, is_answered=expects_ack)
-        destination = LogDestination(f"{source.name} to {receiver}", encode, opener)
+        destination = LogDestination(f"{source.name} to {receiver}", encode, opener, receiver=str(receiver))
         if expects_ack:  # one line at a time, so that no acknowledged line is sent again
             return replace(destination, batch_bytes=1)
         if receiver.protocol in (UDP, UNIXGRAM):
@@ -201,7 +205,7 @@ def _loki_destination(source: LogSource, options: Options, hostname: str) -> Log
     )
     encode = loki_encoder(source, options, hostname=hostname)
     text_bytes = parse_count(options.get("loki-batch-size", "0")) or REQUEST_BYTES
-    return LogDestination(f"{source.name} to {address}", encode, opener, REQUEST_BYTES, text_bytes)
+    return LogDestination(f"{source.name} to {address}", encode, opener, REQUEST_BYTES, text_bytes, str(address))
 
 
 def _queue_limits(options: Options) -> LogQueueLimits:

@@ -12,8 +12,10 @@ from typing import Final
 
 import structlog
 
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.util.backoff import full_jitter_s
 from swarmpy.util.clock import Clock
+from swarmpy.worker.concurrency.activities import attempt, record_failure
 from swarmpy.worker.logs.format import LogLine, Stream
 from swarmpy.worker.logs.sending.connection import LogBatchRejectedError, LogReceiverConnection
 from swarmpy.worker.logs.sending.line_queue import LogLineQueue
@@ -37,6 +39,7 @@ class LogDestination:
         encode: returns the messages for a line; called once for each line, in order.
         batch_bytes: lines are sent in batches. A batch is complete once its encoded messages reach this size.
         batch_text_bytes: the size limit of a batch's lines before encoding. A single longer line is sent alone.
+        receiver: its address, for the issue about an outage.
     """
 
     name: str
@@ -44,6 +47,7 @@ class LogDestination:
     connect: Callable[[], AbstractAsyncContextManager[LogReceiverConnection]]
     batch_bytes: int = 64 * 1024
     batch_text_bytes: float = math.inf
+    receiver: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,7 +155,8 @@ class LogSender:
         if not self._batch_lines:  # after a failed send, the same batch is sent again
             self._encode_batch()
         try:
-            await link.send(self._batch)
+            with attempt(Activity.LOG_FORWARDING, self._destination.receiver):
+                await link.send(self._batch)
         except LogBatchRejectedError as error:
             self._drop(self._batch_lines, str(error))
         else:
@@ -190,6 +195,7 @@ class LogSender:
             if self._failed_s is None:
                 _log.warning("log_receiver_unreachable", log=self._destination.name, error=reason)
             self._failed_s = now_s
+            record_failure(Activity.LOG_FORWARDING, self._destination.receiver, error)
             is_exhausted = self._policy.max_failures is not None and self._failures > self._policy.max_failures
             if is_exhausted or (self._closed_s is not None and now_s - self._closed_s > LINGER_S):
                 self._drop(len(self._queue), reason)

@@ -25,11 +25,13 @@ from swarmpy.daemon.node_address import is_local_address
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer, MeshReport
 from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
 from swarmpy.util.files import make_directory
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.machine.host import NodeEnvironment
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh import support
@@ -199,7 +201,8 @@ class MeshController:
         try:
             while True:
                 self._wake.clear()
-                await self._check()
+                with attempt(Activity.HOST_CHECKS, "mesh"):
+                    await self._check()
                 await self._switch_data_address()
                 await wait_with_timeout(self._clock, self._check_interval_s(), self._wake.wait())
         finally:

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
+from swarmpy.model.cluster.activities import ActivityFault
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.cluster.firewall import FirewallReport
 from swarmpy.model.cluster.node import AbsenceCause, ManagerStatus, Node, NodeAbsence, NodeDescription, NodeSpec
@@ -273,3 +274,28 @@ async def test_tasks_that_are_killed_as_unhealthy_after_a_long_start_period_are_
 async def test_a_task_that_has_started_is_not_said_to_pull_its_image():
     issue = await only_issue(NODE, service(), starting(state=TaskState.STARTING, created_at=NOW - 40))
     assert "health check" in issue.fix
+
+
+def with_faults(*faults):
+    return replace(disk_report(0.5), activity_faults=tuple(ActivityFault(key, text, 300) for key, text in faults))
+
+
+async def test_failing_background_work_names_the_node_the_cause_and_the_effect():
+    issue = await only_issue(NODE, report=with_faults(("certificate", "refused\x1b"), ("of a newer release", "x")))
+    assert (issue.key, issue.kind, issue.since) == ("background_work_failed/certificate", "node", NOW - 300)
+    assert issue.summary == "node node1 cannot renew its certificate"
+    assert (issue.cause.startswith("refused"), "\x1b" in issue.cause, "join again" in issue.cause) == (
+        True,
+        False,
+        True,
+    )
+    assert issue.key in (await find(NODE, disk=None)).undecided
+
+
+async def test_nodes_with_the_same_failing_work_share_one_issue():
+    async with running_store() as store:
+        rows = (NODE, replace(NODE, id="n2", spec=NodeSpec(name="node2")))
+        await store.update(lambda tx: [tx.create(NODES, row) for row in rows] and None)
+        reports = dict.fromkeys(("n1", "n2"), with_faults(("log_forwarding", "tcp://logs:514: refused")))
+        (issue,) = find_issues(store.view(), reports, NOW).issues
+    assert issue.summary == "node node1 cannot forward its tasks' logs, and neither can node2"

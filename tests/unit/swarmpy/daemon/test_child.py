@@ -11,7 +11,16 @@ from typing import cast
 
 import pytest
 
-from swarmpy.daemon.child import FAILED, FAILED_RETRY_DELAY_S, RUNNING, STOP_GRACE_S, STOPPED, ChildProcess
+from swarmpy.daemon.child import (
+    BACKOFF_MAX_S,
+    FAILED,
+    FAILED_RETRY_DELAY_S,
+    RUNNING,
+    STABLE_S,
+    STOP_GRACE_S,
+    STOPPED,
+    ChildProcess,
+)
 from swarmpy.linux import proc, syscalls
 from swarmpy.linux.epoll_loop import Loop
 from swarmpy.linux.spawn import ForkedChild, ProgramSpec, Spawner
@@ -142,3 +151,20 @@ def test_failed_child_is_not_retried_after_stop(tmp_path: Path, benches: list[Be
     bench.child.stop()
     bench.pass_s(2 * FAILED_RETRY_DELAY_S)
     assert (bench.child.state, len(bench.starter.started)) == (STOPPED, 1)
+
+
+def test_crashes_are_counted_until_the_process_stays_up(tmp_path: Path, benches: list[Bench]) -> None:
+    bench = Bench(tmp_path, "exec sleep 1000")
+    benches.append(bench)
+    bench.child.ensure_running()
+
+    def crash_after(seconds: float) -> object:
+        bench.pass_s(seconds)
+        os.kill(bench.child.pid, signal.SIGKILL)
+        bench.see_its_end()
+        bench.pass_s(BACKOFF_MAX_S)
+        return bench.child.report()["crashes"]
+
+    assert [crash_after(seconds) for seconds in (1, STABLE_S - 1, 1, STABLE_S, 1)] == [1, 2, 3, 1, 2]
+    bench.pass_s(STABLE_S)
+    assert bench.child.report()["crashes"] == 0

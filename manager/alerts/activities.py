@@ -1,0 +1,69 @@
+"""The issues of background activities that keep failing or hang on nodes. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.cluster.activities import Activity, ActivityFault
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats_report import StatsReport
+from swarmpy.model.workload.task import sanitize_text
+
+_ACTIVITIES: Final = {activity.key: activity for activity in Activity}
+_CRITICAL: Final = frozenset({Activity.DATA_PLANE, Activity.NETWORK})
+_MAX_NAMES: Final = 10
+
+
+def activity_issues(
+    view: StoreView, reports: Mapping[str, StatsReport], now: float
+) -> tuple[list[ClusterIssue], set[str]]:
+    """Return an issue for each activity with a fault, and the keys that are undecided until all nodes have reported.
+
+    The nodes share one issue, because a common cause, such as a log receiver that is down, affects them all.
+    """
+    nodes = [node for node in view.all(NODES) if not node.is_down and not node.description.is_outdated]
+    found: dict[Activity, list[tuple[Node, ActivityFault]]] = {}
+    for node in nodes:
+        for fault in reports[node.id].activity_faults if node.id in reports else ():
+            # A newer node may know more activities. A manager that is unreachable has an issue of its own.
+            activity = _ACTIVITIES.get(fault.activity)
+            is_explained = activity is Activity.MANAGER and node.manager is not None and not node.manager.reachable
+            if activity is not None and not is_explained:
+                found.setdefault(activity, []).append((node, fault))
+    is_complete = all(node.id in reports for node in nodes)
+    undecided = set() if is_complete else {_key(activity) for activity in Activity if activity not in found}
+    return [_issue(view, activity, faults, now) for activity, faults in found.items()], undecided
+
+
+def _key(activity: Activity) -> str:
+    return issue_key(Condition.BACKGROUND_WORK_FAILED, activity.key)
+
+
+def _issue(
+    view: StoreView, activity: Activity, faults: Sequence[tuple[Node, ActivityFault]], now: float
+) -> ClusterIssue:
+    node, fault = min(faults, key=lambda pair: pair[0].name)
+    others = sorted(other.name for other, _ in faults if other is not node)
+    summary, cause = f"node {node.name} cannot {activity.label}", sanitize_text(fault.problem)
+    if others:
+        names = ", ".join(others[:_MAX_NAMES]) + (" and more" if len(others) > _MAX_NAMES else "")
+        summary += f", and neither can {names}"
+        cause = f"on {node.name}, {cause}"
+    cluster = find_cluster(view) if others else None
+    return ClusterIssue(
+        key=_key(activity),
+        severity=(Severity.CRITICAL if activity in _CRITICAL else Severity.WARNING).value,
+        kind="swarm" if cluster else "node",
+        object_id=cluster.id if cluster else node.id,
+        name=cluster.spec.name if cluster else node.name,
+        summary=summary,
+        cause=f"{cause}; {activity.effect}",
+        fix=f"repair the cause, and the node continues by itself; `journalctl -u swarmpyd` on {node.name} has more. "
+        "A process that hangs is restarted if you kill it, and the tasks keep running",
+        since=now - max(fault.duration_s for _, fault in faults),
+        condition=Condition.BACKGROUND_WORK_FAILED.value,
+    )
