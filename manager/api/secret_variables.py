@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 
 from swarmpy.errors import InvalidSpecError, Problem, SwarmError, invalid
-from swarmpy.manager.access.visibility import may_see, unfiltered
+from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.policy.quotes import read_secret
 from swarmpy.manager.store.tables import SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
@@ -47,6 +47,7 @@ def check_variables(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
 
     Raises:
         InvalidSpecError: a variable cannot hold its secret.
+        SwarmError: INVALID_ARGUMENT if a variable names an existing secret, but would get that name as its value.
     """
     if problems := list(variable_problems(view, spec)):
         raise InvalidSpecError(problems)
@@ -59,11 +60,13 @@ def check_variables(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
                 f"secret {reference.source} ends with a newline, and so does the variable {name}: if that is not "
                 "meant, write the secret with printf instead of echo"
             )
-    if not deploy_id:  # `stack deploy` gives this warning itself, with the file and line
-        warnings += (
-            f"the variable {name} is plain text, and does not refer to a secret: use --secret source=NAME,env={name}"
-            for name in reference_texts(entry for entry in container.env if entry not in earlier.env)
-        )
+    texts = {} if deploy_id else reference_texts(entry for entry in container.env if entry not in earlier.env)
+    for name, secret in texts.items():  # `stack deploy` checks these itself, with the file and line
+        fix = f"use --secret source={secret},env={name}"
+        message = f"the variable {name} is plain text, and does not refer to a secret: {fix}"
+        if visible(view).find(SECRETS, "name", secret):
+            raise invalid(message)
+        warnings.append(message)
     return warnings
 
 

@@ -28,6 +28,7 @@ from swarmpy.model.networking.network import (
     OPTIONS,
     PREDEFINED,
     NetworkSpec,
+    restriction_problem,
 )
 from swarmpy.model.networking.subnets import clear_host_bits
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment, ServiceSpec
@@ -220,7 +221,7 @@ def _parse_ipv6(
 def _check_driver_options(
     given: dict[str, str], keys: Keys, path: str, driver: NetworkDriver, diagnostics: StackDiagnostics
 ) -> dict[str, str]:
-    """Return a network's supported `driver_opts`, and warn about the ignored ones."""
+    """Return a network's supported `driver_opts`, and report the others."""
     if given.get(ENCRYPTED, "").lower() in FALSE_VALUES:
         message = "enables encryption regardless of its value, as in Docker: remove it for an unencrypted network"
         diagnostics.warn(node_at(keys["driver_opts"], ENCRYPTED), f"{path}.driver_opts.{ENCRYPTED}", message)
@@ -231,7 +232,9 @@ def _check_driver_options(
         message = "is ignored: it is specific to Docker's drivers"
         if name in _RANGES:
             message = f"is ignored: use `ipam: {{config: [{{{name}: {given[name]}}}]}}` instead"
-        diagnostics.warn(node_at(keys["driver_opts"], name), f"{path}.driver_opts.{name}", message)
+        problem = restriction_problem(name, given[name])
+        report = diagnostics.error if problem else diagnostics.warn
+        report(node_at(keys["driver_opts"], name), f"{path}.driver_opts.{name}", problem or message)
     return {name: value for name, value in given.items() if name in known}
 
 

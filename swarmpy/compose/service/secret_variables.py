@@ -57,11 +57,10 @@ def with_secret_variables(
                 continue
             source_keys[f"task.container.secrets[{len(secrets) - 1}]"] = key
             replaced.add(f"{variable}={text}")
-        elif variable in written and not (hint := did_you_mean(short, declared)):
-            message = f'stays the text {text}: no secret "{short}" is declared: add it to the top-level secrets'
-            diagnostics.warn(node, f"{path}.{key}", message)
         elif variable in written:
-            diagnostics.error(node, f"{path}.{key}", f'no secret "{short}" is declared{hint} {_TEXT_MAY_BE_IN_USE}')
+            fix = f": add it to the top-level secrets, or write ${{{variable}:-{text}}} to pass that text."
+            message = f'no secret "{short}" is declared{did_you_mean(short, declared) or fix}'
+            diagnostics.error(node, f"{path}.{key}", f"{message} {_TEXT_MAY_BE_IN_USE}")
         elif short in declared or variable not in nodes:
             origin = "another variable" if variable in nodes else "an env file"
             fix = f"write `{variable}: {text}` in environment{'' if short in declared else ', and declare the secret'}"

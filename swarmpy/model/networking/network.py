@@ -37,11 +37,13 @@ MACVLAN_MODES: Final = ("bridge", "private", "vepa", "passthru")
 MACVLAN_OPTIONS: Final = (PARENT, MACVLAN_MODE)
 OPTIONS: Final = (MTU, DOCKER_MTU, ENCRYPTED, *MACVLAN_OPTIONS)
 _DOCKER_OPTION_PREFIX: Final = "com.docker.network."
-_PERMISSIVE_VALUES: Final = {
-    f"{_DOCKER_OPTION_PREFIX}bridge.enable_icc": "true",
-    f"{_DOCKER_OPTION_PREFIX}bridge.host_binding_ipv4": "0.0.0.0",
+_TRUE_VALUES: Final = ("true", "1")
+_RESTRICTING_OPTIONS: Final = {
+    "bridge.enable_icc": (_TRUE_VALUES, "put services that must not reach each other on separate networks"),
+    "bridge.enable_ip_masquerade": (_TRUE_VALUES, "make the network internal"),
+    "bridge.host_binding_ipv4": (("0.0.0.0", "::"), "give each published port that address, as in 127.0.0.1:8080:80"),
 }
-"""Docker's network options that can restrict access, each with its permissive value, which is how swarmpy behaves."""
+"""Docker's network options that can restrict access, each with the values that do not, and what to use instead."""
 
 IPV6_RANGE_IGNORED: Final = "containers reach IPv6 hosts through their node, and have only IPv4 addresses on a network"
 IPV6_ON_LAN_IGNORED: Final = "a macvlan network has only IPv4"
@@ -88,6 +90,14 @@ class NetworkSpec(Model, frozen=True):
         return self.driver is NetworkDriver.MACVLAN
 
 
+def restriction_problem(name: str, value: str) -> str:
+    """Return the error for an option of Docker's that restricts access, which swarmpy cannot apply; otherwise ""."""
+    permissive, remedy = _RESTRICTING_OPTIONS.get(name.removeprefix(_DOCKER_OPTION_PREFIX), ((), ""))
+    if not remedy or value.lower() in permissive:
+        return ""
+    return f"restricts access in Docker, but would not here: remove it, and {remedy}"
+
+
 def drop_docker_options(options: Mapping[str, str]) -> tuple[dict[str, str], tuple[str, ...]]:
     """Remove the options that only Docker's drivers use. Return the remaining options and the removed names.
 
@@ -98,11 +108,7 @@ def drop_docker_options(options: Mapping[str, str]) -> tuple[dict[str, str], tup
         name
         for name, value in options.items()
         if name in ADDRESS_FIELDS
-        or (
-            name.startswith(_DOCKER_OPTION_PREFIX)
-            and name not in OPTIONS
-            and _PERMISSIVE_VALUES.get(name, value) == value
-        )
+        or (name.startswith(_DOCKER_OPTION_PREFIX) and name not in OPTIONS and not restriction_problem(name, value))
     )
     return {name: value for name, value in options.items() if name not in dropped}, dropped
 

@@ -26,6 +26,7 @@ from swarmpy.model.networking.network import (
     NetworkSpec,
     is_exclusive_mode,
     is_network_mode,
+    restriction_problem,
 )
 from swarmpy.model.spec.container import PortBinding
 from swarmpy.model.spec.service_spec import NetworkAttachment, PortSpec
@@ -197,7 +198,8 @@ def _check_options(spec: NetworkSpec) -> Iterator[Problem]:
         elif key in MACVLAN_OPTIONS:
             yield from _check_macvlan_option(spec, key, value)
         elif key not in OPTIONS:
-            yield Problem(f"options[{key!r}]", f"is not a network option: use {MTU} or {ENCRYPTED}")
+            unknown = f"is not a network option: use {MTU} or {ENCRYPTED}"
+            yield Problem(f"options[{key!r}]", restriction_problem(key, value) or unknown)
         elif not (is_whole_number(value) and MIN_MTU <= int(value) <= MAX_MTU):
             yield Problem(f"options[{key!r}]", f"{value!r} is not a valid MTU: use {MIN_MTU} to {MAX_MTU} bytes")
     if MTU in spec.options and DOCKER_MTU in spec.options:

@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+
+import pytest
+
 from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import parse
 from swarmpy.compose.networks import StackNetwork, parse_attachments, parse_networks, used_networks
+from swarmpy.errors import SwarmError
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.model.states import NetworkDriver, Runtime
@@ -107,3 +112,20 @@ def test_macvlan_network_is_parsed() -> None:
         aux_addresses={"nas": "10.1.2.9"},
         options={"parent": "eth0.50"},
     )
+
+
+@pytest.mark.parametrize(
+    ("option", "remedy"),
+    [
+        ("host_binding_ipv4: 127.0.0.1", "give each published port that address"),
+        ("enable_icc: 'false'", "on separate networks"),
+        ("enable_ip_masquerade: '0'", "make the network internal"),
+        ("host_binding_ipv4: 0.0.0.0", ""),
+        ("enable_icc: 'True'", ""),
+        ("name: br-shop", ""),
+    ],
+)
+def test_a_bridge_option_is_refused_only_if_it_restricts_access(option: str, remedy: str) -> None:
+    text = "networks: {edge: {driver_opts: {com.docker.network.bridge.OPTION}}}".replace("OPTION", option)
+    with pytest.raises(SwarmError, match=remedy) if remedy else nullcontext():
+        assert not networks_of(text)["edge"].spec.options

@@ -136,25 +136,25 @@ async def test_secret_of_a_build_is_also_sent_if_a_variable_refers_to_it(shop):
 
 
 @pytest.mark.parametrize(
-    ("web", "text", "warning"),
+    ("web", "text"),
     [
-        ("environment: {URL: 'secret://other'}", "secret://other", 'no secret "other" is declared'),
-        ("environment: {URL: 'secret://vault/db'}", "secret://vault/db", ""),
+        ("environment: {TEXT: '${TEXT:-secret://other}'}", "TEXT=secret://other"),
+        ("environment: {URL: 'secret://vault/db'}", "URL=secret://vault/db"),
     ],
 )
-async def test_only_a_written_reference_to_a_declared_secret_counts(shop, web, text, warning):
+async def test_only_a_written_reference_to_a_declared_secret_counts(shop, web, text):
     write_files(shop.root, {".env": "URL=secret://db", "more.yaml": "services: {web: {environment: []}}"})
     shop.declare(web, "db: {content: x}")
     printed = await shop.run(f"{DEPLOY} -c more.yaml")
-    assert (shop.variables(), shop.env) == ({}, (f"URL={text}",))
-    assert warning in printed
-    assert printed.count("Warning") == bool(warning)
+    assert (shop.variables(), shop.env) == ({}, (text,))
+    assert "Warning" not in printed
 
 
 @pytest.mark.parametrize(
     ("web", "error"),
     [
         ("environment: {URL: 'secret://dbb'}", 'no secret "dbb" is declared; did you mean db?'),
+        ("environment: {URL: 'secret://other'}", "or write ${URL:-secret://other} to pass that text"),
         ("environment: {URL: '${URL}'}", "from another variable, not the secret: write `URL: secret://db`"),
         ("environment: ['URL=${URL}']", "from another variable"),
         ("environment: [URL]", "from another variable"),
@@ -223,8 +223,9 @@ async def test_override_lets_a_client_without_the_vault_deploy_the_stored_value(
 async def test_flags_add_replace_and_remove_variables(shop):
     for name in ("one", "two"):
         await shop.api.admin.secrets.create(SecretSpec(name=name, data=name.encode()))
-    printed = await shop.run(f"{CREATE} -e A=secret://one --secret source=one,env=B --secret source=one,env=C web")
-    assert "the variable A is plain text, and does not refer to a secret: use --secret source=NAME,env=A" in printed
+    assert "use --secret source=one,env=A" in await shop.run(f"{CREATE} -e A=secret://one web", status=1)
+    printed = await shop.run(f"{CREATE} -e A=secret://six --secret source=one,env=B --secret source=one,env=C web")
+    assert "the variable A is plain text, and does not refer to a secret: use --secret source=six,env=A" in printed
     assert "A has both a value and the secret two" in await shop.run(f"{UPDATE} --secret-add src=two,env=A", status=1)
     assert "B has both a value and the secret one" in await shop.run(f"{UPDATE} --env-add B=x", status=1)
     await shop.run(f"{UPDATE} --env-rm A --secret-add src=two,env=A --secret-add src=two,env=B")
