@@ -14,7 +14,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.manager.analysis.comparison import Proportion
+from swarmpy.manager.policy.comparison import Proportion
 from swarmpy.model.reports.stats_report import RouteCounts, Traffic
 
 FAILING_S: Final = 120.0

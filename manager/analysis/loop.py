@@ -12,8 +12,8 @@ import msgspec
 import structlog
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.analysis.comparison import Proportion
 from swarmpy.manager.analysis.traffic_verdict import ComparedVersions, TrafficJudge
+from swarmpy.manager.policy.comparison import Proportion
 from swarmpy.manager.policy.rollout_traffic import is_under_analysis
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS

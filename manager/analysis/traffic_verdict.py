@@ -26,7 +26,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from swarmpy.manager.analysis.comparison import Comparison, Proportion, Window
+from swarmpy.manager.policy.comparison import Comparison, Proportion, Window
 from swarmpy.manager.policy.rollout_traffic import HANGING_AFTER_S
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.model.spec.rollout import RolloutPolicy

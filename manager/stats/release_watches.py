@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.server_errors import served_addresses
-from swarmpy.manager.analysis.comparison import Proportion
-from swarmpy.manager.analysis.release_errors import ReleaseMonitor
+from swarmpy.manager.policy.comparison import Proportion
 from swarmpy.manager.policy.releases import latest_release
+from swarmpy.manager.stats.release_errors import ReleaseMonitor
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES
 from swarmpy.manager.store.transaction import Transaction

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-import time
+from datetime import UTC, datetime
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
@@ -90,7 +90,7 @@ def format_rounded_percentage(ratio: float) -> str:
 
 def format_utc(unix_time: float) -> str:
     """Return a time for a message that may be read in any time zone: `2026-03-01 12:00:05 UTC`."""
-    return time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime(unix_time))
+    return f"{datetime.fromtimestamp(unix_time, UTC):%Y-%m-%d %H:%M:%S} UTC"
 
 
 def parse_duration_s(text: str) -> float:

@@ -21,7 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.analysis.comparison import MIN_FACTOR, WORSE_EVIDENCE, Proportion, evidence_above
+from swarmpy.manager.policy.comparison import MIN_FACTOR, WORSE_EVIDENCE, Proportion, evidence_above
 from swarmpy.model.workload.release_watch import ErrorLimit, Release, ReleaseWatch
 
 INTERVAL_S: Final = 30.0
