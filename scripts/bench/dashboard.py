@@ -30,11 +30,11 @@ TABS: Final = 10
 
 _UNTIL_PAINTED: Final = """async (text) => {
     do await new Promise(requestAnimationFrame);
-    while (!document.querySelector("main").textContent.includes(text));
+    while (!document.querySelector("main")?.textContent.includes(text));
 }"""
 
 _SERVER_SECONDS: Final = """() => {
-    const [timing] = performance.getEntriesByType("navigation");
+    const timing = performance.getEntriesByType("resource").find((entry) => entry.initiatorType === "fetch");
     return (timing.responseStart - timing.requestStart) / 1000;
 }"""
 

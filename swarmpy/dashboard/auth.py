@@ -1,8 +1,9 @@
 """Login links, sessions, and the checks that every request must pass.
 
 Browsers send a host's cookies to all of its ports, so any server that the user opens on loopback, such as a forwarded
-service, receives the session cookie. Actions and WebSockets therefore also need the session's key, which the page keeps
-in `localStorage`, where only the dashboard's own port can read it.
+service, receives the session cookie. Every request for data therefore also needs the session's key, which the page
+keeps in `localStorage`, where only the dashboard's own port can read it. A navigation cannot send the key, so it gets
+an empty page, whose script requests the same URL with the key.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import hashlib
 import hmac
 import secrets
 from collections import deque
-from collections.abc import Awaitable, Callable
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -24,6 +24,9 @@ LINK_LIFETIME_S: Final = 15 * 60.0
 MAX_SESSIONS: Final = 100
 LOOPBACK_NAMES: Final = frozenset({"127.0.0.1", "localhost", "::1"})
 PUBLIC_ROUTES: Final = frozenset({"login", "static"})
+KEYLESS_ROUTES: Final = frozenset({"terminal_frame"})
+"""The routes that need only the cookie, because their responses are the same for every cluster."""
+KEY_PARAMETER: Final = "key"
 
 _POLICY: Final = (
     "default-src 'none'; script-src 'self'; style-src {styles}; img-src 'self'; connect-src 'self'; "
@@ -81,12 +84,12 @@ class LoginSessionStore:
         return _digest(request.cookies.get(cookie_name(request), "")) in self._sessions
 
     def key_for(self, session: str) -> str:
-        """Return the key that a session's actions and WebSockets must present. The cookie does not reveal the key."""
+        """Return the key that a session's requests must present. The cookie does not reveal the key."""
         return hmac.new(self._secret, _digest(session), "sha256").hexdigest()
 
     def has_key(self, request: web.Request) -> bool:
         expected = self.key_for(request.cookies.get(cookie_name(request), ""))
-        return _digest(request.query.get("key", "")) == _digest(expected)
+        return _digest(request.query.get(KEY_PARAMETER, "")) == _digest(expected)
 
 
 def cookie_name(request: web.Request) -> str:
@@ -103,11 +106,11 @@ def is_loopback_host(host: str) -> bool:
         return False
 
 
-def guard(logins: LoginSessionStore, signed_out: Callable[[web.Request], Awaitable[web.Response]]) -> Middleware:
+def guard(logins: LoginSessionStore, signed_out: Handler, empty_page: Handler) -> Middleware:
     """Return the middleware that authenticates requests.
 
     It rejects a Host header other than loopback (against DNS rebinding), cross-origin requests, and users who are not
-    logged in.
+    logged in. A request for a page that has the cookie but no key gets `empty_page`.
     """
 
     @web.middleware
@@ -119,11 +122,15 @@ def guard(logins: LoginSessionStore, signed_out: Callable[[web.Request], Awaitab
         if origin != f"http://{host}" and (is_privileged or origin is not None):
             raise web.HTTPForbidden(text="the request did not come from a page of this dashboard")
         resource = request.match_info.route.resource
-        is_public = resource is not None and resource.name in PUBLIC_ROUTES
-        is_allowed = logins.is_signed_in(request) and (not is_privileged or logins.has_key(request))
-        if not is_public and not is_allowed:
-            return await signed_out(request)
-        return await handler(request)
+        route = None if resource is None else resource.name
+        if route in PUBLIC_ROUTES:
+            return await handler(request)
+        if logins.is_signed_in(request):
+            if logins.has_key(request) or route in KEYLESS_ROUTES:
+                return await handler(request)
+            if route == "page" and KEY_PARAMETER not in request.query:
+                return await empty_page(request)
+        return await signed_out(request)
 
     return check
 

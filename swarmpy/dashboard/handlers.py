@@ -114,15 +114,16 @@ class PageHandlers:
         """Add the page routes to `app`. Call this after adding other routes, since one page route matches any path."""
         app.on_shutdown.append(self._close_sockets)
         app.router.add_get("/live", self._live)
-        app.router.add_get("/terminal/{task}", self._terminal_frame)
+        app.router.add_get("/terminal/{task}", self._terminal_frame, name="terminal_frame")
         app.router.add_get("/terminal/{task}/socket", self._terminal)
         app.router.add_get("/suggestions", self._suggestions)
         app.router.add_post("/actions/{action}/{id}", self._action)
         app.router.add_post("/logs/download", self._download_logs)
-        app.router.add_get("/{path:.*}", self._page)
+        app.router.add_get("/{path:.*}", self._page, name="page")
 
     async def _page(self, request: web.Request) -> web.Response:
-        page, html = await self._renderer.document(self._session_of(request).state, request.rel_url)
+        url = request.rel_url.without_query_params(auth.KEY_PARAMETER)  # or else the page's links would have the key
+        page, html = await self._renderer.document(self._session_of(request).state, url)
         return html_response(html, page.status)
 
     async def _suggestions(self, request: web.Request) -> web.Response:

@@ -39,6 +39,9 @@ class _LinkLogin:
         html = self._renderer.template("signed_out.html", is_bad_link=request.path == "/login")
         return html_response(html, HTTPStatus.UNAUTHORIZED)
 
+    async def empty_page(self, request: web.Request) -> web.Response:
+        return html_response(self._renderer.template("document.html", page=None))
+
     async def log_in(self, request: web.Request) -> web.Response:
         session = self._logins.redeem(request.query.get("token", ""))
         if session is None and not self._logins.is_signed_in(request):
@@ -93,7 +96,7 @@ async def serve(
         await state.load()
         session, renderer = BrowserSession(state), Renderer(name, program)
         link_login = _LinkLogin(logins, renderer)
-        app = new_application(auth.guard(logins, link_login.signed_out))
+        app = new_application(auth.guard(logins, link_login.signed_out, link_login.empty_page))
         app.router.add_get("/login", link_login.log_in, name="login", allow_head=False)
         PageHandlers(lambda _: session, renderer, build_actions(environ)).add_to(app)
         async with running(app, listener), asyncio.TaskGroup() as group:

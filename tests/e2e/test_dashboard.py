@@ -6,8 +6,11 @@ from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import quote
 
+import aiohttp
 import pytest
 import pytest_asyncio
+from aiohttp import web
+from aiohttp.test_utils import RawTestServer
 from msgspec.structs import replace
 from playwright.async_api import expect
 from yarl import URL
@@ -273,8 +276,29 @@ async def test_markup_is_shown_as_text(site, page):
     await site.client.services.remove("markup")
 
 
+async def test_another_local_server_gets_a_useless_cookie(site, page):
+    await site.client.configs.create(ConfigSpec(name="settings", data=b"password=hunter2"))
+    cookies = []
+
+    async def remember(request):
+        cookies.append(request.headers.get("Cookie", ""))
+        return web.Response(text="another program")
+
+    async with RawTestServer(remember) as other, aiohttp.ClientSession(site.url) as http:
+        await page.goto(f"{site.url}/configs/settings")
+        await expect(page.locator("main")).to_contain_text("hunter2")
+        await page.goto(str(other.make_url("/")))
+        assert "swarmpy_session" in cookies[0]
+        assert await page.evaluate("localStorage.length") == 0
+        async with http.get("/configs/settings", headers={"Cookie": cookies[0]}) as response:
+            assert "hunter2" not in await response.text()
+    await page.go_back()
+    await expect(page.locator("main")).to_contain_text("hunter2")
+
+
 async def test_policy_blocks_inline_scripts(site, page):
     await page.goto(site.url)
+    await expect(page.locator("main")).to_be_visible()
     async with page.expect_console_message(lambda message: "Content Security Policy" in message.text):
         await page.evaluate("document.body.append(Object.assign(document.createElement('script'), {text: 'ran = 1'}))")
     assert await page.evaluate("window.ran") is None

@@ -84,8 +84,10 @@ async def dashboard_pages(node: Node) -> str:
         run_dashboard(node) as (_, link),
         aiohttp.ClientSession(cookie_jar=aiohttp.CookieJar(unsafe=True), raise_for_status=True) as http,
     ):
-        await (await http.get(link)).read()
-        return "".join([await (await http.get(f"{URL(link).origin()}/{path}")).text() for path in paths])
+        async with http.get(link, allow_redirects=False) as response:
+            key = URL(response.headers["Location"]).fragment
+        urls = (URL(f"{URL(link).origin()}/{path}").update_query(key) for path in paths)
+        return "".join([await (await http.get(url)).text() for url in urls])
 
 
 async def test_tasks_get_the_value_and_nothing_shows_it(tmp_path: Path) -> None:

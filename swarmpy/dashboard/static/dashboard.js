@@ -1,8 +1,8 @@
 // Live updates, filters, search, dialogs and the theme switch. Navigation uses ordinary links.
 
-import { showLogs } from "./logs.js";
+import { prepareLogs, showLogs } from "./logs.js";
 import { patch } from "./patch.js";
-import { socketUrl, withKey } from "./session.js";
+import { loadPage, socketUrl, withKey } from "./session.js";
 
 const RECONNECT_MS = 1000;
 const SILENCE_MS = 10000; // the server sends a message every two seconds
@@ -10,6 +10,9 @@ const TYPING_MS = 120;
 const LOG_TYPING_MS = 400; // each search makes all nodes read their logs
 const TOAST_MS = 5000;
 const WARNING_MS = 15000;
+
+if (!document.getElementById("main")) await loadPage();
+prepareLogs();
 
 // Live updates
 
@@ -109,7 +112,7 @@ const suggestions = document.getElementById("suggestions");
 const suggest = debounce(async () => {
   const text = searchBox.value;
   const url = `/suggestions?${new URLSearchParams({ q: text })}`;
-  const response = text.trim() ? await fetch(url).catch(() => setOffline(true)) : null;
+  const response = text.trim() ? await fetch(withKey(url)).catch(() => setOffline(true)) : null;
   const html = response?.ok ? await response.text() : "";
   if (text === searchBox.value) patch(suggestions, html);
 });

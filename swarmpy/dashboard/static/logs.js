@@ -153,13 +153,16 @@ function followToEnd() {
 
 document.addEventListener("change", ({ target }) => target.id === "follow" && followToEnd());
 
-// A notice, or a phone that is turned, changes how many lines fit.
-for (const log of document.querySelectorAll("#log")) new ResizeObserver(followToEnd).observe(log);
-
-for (const zone of document.querySelectorAll("#log-zone")) zone.textContent = clock.resolvedOptions().timeZone;
-
-// URLs have Unix times, so that they mean the same in every time zone.
-for (const input of document.querySelectorAll("#log-range input")) {
-  const at = new Date(Math.floor(Number(parameter(input.dataset.parameter))) * 1000);
-  if (at > 0) input.valueAsNumber = at - at.getTimezoneOffset() * 60000;
+/** Set up the controls of a log page, once it has loaded. */
+export function prepareLogs() {
+  const log = document.getElementById("log");
+  if (!log) return;
+  // A notice, or a phone that is turned, changes how many lines fit.
+  new ResizeObserver(followToEnd).observe(log);
+  document.getElementById("log-zone").textContent = clock.resolvedOptions().timeZone;
+  // URLs have Unix times, so that they mean the same in every time zone.
+  for (const input of document.querySelectorAll("#log-range input")) {
+    const at = new Date(Math.floor(Number(parameter(input.dataset.parameter))) * 1000);
+    if (at > 0) input.valueAsNumber = at - at.getTimezoneOffset() * 60000;
+  }
 }

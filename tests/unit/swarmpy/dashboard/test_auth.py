@@ -9,8 +9,9 @@ from yarl import URL
 from swarmpy.client import SwarmError
 from swarmpy.dashboard.auth import LINK_LIFETIME_S, LoginSessionStore, is_loopback_host
 from swarmpy.dashboard.server import listen
+from swarmpy.model.spec.config import Config, ConfigSpec
 from tests.support.clock import FakeClock
-from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, status
+from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning, status
 
 SOCKETS = ("/live", "/terminal/t1/socket")
 
@@ -78,6 +79,24 @@ async def test_cookie_alone_opens_no_socket_and_changes_nothing(query):
         for path in SOCKETS:
             with pytest.raises(aiohttp.WSServerHandshakeError, match="401"):
                 await http.ws_connect(path + query, origin=origin)
+
+
+async def test_cookie_alone_reads_nothing():
+    client = FakeClient(config := Config("c1", ConfigSpec(name="settings", data=b"password=hunter2")))
+    client.configs.get = returning(config)
+    async with dashboard(client, signed_in=False) as (http, _, new_link):
+        async with http.get(new_link(), allow_redirects=False) as response:
+            key = URL(response.headers["Location"]).fragment
+        paths = ("/", "/configs", "/configs/settings", "/configs/missing", "/search?q=settings", "/login")
+        (empty,) = {await (await http.get(path)).text() for path in paths}
+        assert '<div id="app"></div>' in empty
+        for path in ("/suggestions?q=settings", "/configs/settings?key=", "/configs/settings?key=guess", "/live"):
+            assert await status(http.get(path)) == 401, path
+
+        assert "hunter2" in await (await http.get(f"/configs/settings?{key}")).text()
+        assert key not in await (await http.get(f"/services?{key}")).text()
+        http.cookie_jar.clear()
+        assert await status(http.get(f"/configs/settings?{key}")) == 401
 
 
 async def test_foreign_host_is_rejected_even_with_a_cookie():
