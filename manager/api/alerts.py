@@ -69,6 +69,7 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
         self._sender, self._last_outcome = sender, last_outcome
+        self._tests: dict[str, tuple[float, str]] = {}  # the time and error of each receiver's last test, by id
 
     async def AddReceiver(self, request: pb.AddReceiverRequest, context: Any) -> pb.AddReceiverResponse:
         if request.kind not in tuple(ReceiverKind):
@@ -124,12 +125,15 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
         message = None
         if receiver.kind is not ReceiverKind.HEARTBEAT:
             message = sample_message(new_id(self._random_bytes), receiver, cluster, self._clock.now())
+        self._tests = {key: test for key, test in self._tests.items() if view.get(ALERT_RECEIVERS, key) is not None}
         try:
             reply = await self._sender.send(unseal_endpoint(cluster, receiver), message)
         except DeliveryError as error:
+            self._tests[receiver.id] = (self._clock.now(), error.reason)
             detail = f"it replied: {error.body}" if error.body else "check its URL, and that every manager can reach it"
             reason = error.reason if receiver.kind is ReceiverKind.EMAIL else f"{error.reason}; {detail}"
             raise precondition(f"the test of alert receiver {receiver.name} failed: {reason}") from error
+        self._tests[receiver.id] = (self._clock.now(), "")
         return pb.TestReceiverResponse(reply=reply)
 
     async def Mute(self, request: pb.MuteRequest, context: Any) -> pb.MuteResponse:
@@ -176,6 +180,11 @@ class AlertsServicer(alerts_pb2_grpc.AlertsServicer):
     def _status(self, receiver: AlertReceiver) -> ReceiverStatus:
         queues = [alerts_in_queue(self._store.view(), receiver.id, recipient) for recipient in receiver.queues]
         last_success_at, last_error = self._last_outcome(receiver.id)
+        tested_at, test_error = self._tests.get(receiver.id, (0.0, ""))
+        if not test_error:
+            last_success_at = max(last_success_at, tested_at)
+        elif tested_at > last_success_at:
+            last_error = last_error or f"its test failed: {test_error}"
         return ReceiverStatus(
             id=receiver.id,
             name=receiver.name,

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
@@ -20,6 +21,7 @@ from swarmpy.dashboard.state import ClusterState
 from swarmpy.errors import invalid
 from swarmpy.model.logs.requests import RequestFilter, RequestKind
 from swarmpy.model.spec.pattern import parse_pattern
+from swarmpy.util.aio.cancellation import race
 
 BACKLOG_LINES: Final = 2000
 EARLIER_LINES: Final = 500
@@ -28,6 +30,8 @@ MAX_LINE_BYTES: Final = 16 * 1024
 MAX_LINES_PER_S: Final = 2000
 """The rate limit for new log lines. A higher rate would make the page unresponsive, so the stream lags instead."""
 RETRY_PAUSE_S: Final = 3.0
+MIN_RESTART_INTERVAL_S: Final = 60.0
+"""How often a page is searched again because of a warning, if no node was seen to be missing and then to return."""
 
 _METACHARACTER: Final = re.compile(r"[\\.+*?()|\[\]{}^$]")
 
@@ -136,7 +140,39 @@ def _message(batch: LogBatch, request: LogRequest) -> dict[str, Any]:
     return {"lines": lines, "notices": _notices(batch)}
 
 
-async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[dict[str, Any]]:
+class _MissingNodeWatcher:
+    """Detects that a node whose lines a page lacks has returned.
+
+    A stream reports a node that it cannot reach, but not that node's return. So after a warning, this class polls with
+    an empty search, which names the missing nodes.
+    """
+
+    def __init__(self, state: ClusterState, request: LogRequest) -> None:
+        self._state, self._request = state, request
+        self.has_new_warning = False
+        self._next_restart_s = -math.inf
+
+    async def until_return(self) -> None:
+        clock, missing = self._state.clock, set[str]()
+        while True:
+            await clock.sleep(RETRY_PAUSE_S)
+            nodes = self._state.mirror.nodes
+            if not self.has_new_warning and all(node_id in nodes and nodes[node_id].is_down for node_id in missing):
+                continue
+            try:
+                async with aclosing(self._request.search(self._state, clock.now(), 0, last=0)) as batches:
+                    found = {node.node_id async for batch in batches for node in batch.missing}
+            except SwarmError:
+                continue  # the page's own search reports the error
+            if missing - found or (not found and clock.monotonic() >= self._next_restart_s):
+                self.has_new_warning, self._next_restart_s = False, clock.monotonic() + MIN_RESTART_INTERVAL_S
+                return
+            missing, self.has_new_warning = found, not found
+
+
+async def _messages(
+    state: ClusterState, request: LogRequest, watcher: _MissingNodeWatcher
+) -> AsyncGenerator[dict[str, Any]]:
     """Yield messages with the latest log lines or, if `request.at` is set, with the lines around that time.
 
     Then keep yielding new lines, unless the request has an end time or the lines after `request.at` fill the page.
@@ -146,11 +182,13 @@ async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[
     if at:
         async with aclosing(request.search(state, since, math.nextafter(at, 0), last=EARLIER_LINES)) as batches:
             async for batch in batches:
+                watcher.has_new_warning |= bool(batch.missing)
                 earlier_lines += len(batch.lines)
                 yield _message(batch, request)
     search = request.search(state, at or since, until, last=None if at else BACKLOG_LINES, follow=not until)
     async with aclosing(search) as batches:
         async for batch in batches:
+            watcher.has_new_warning |= bool(batch.missing)
             if at and len(batch.lines) > (room := BACKLOG_LINES - stored_lines):
                 shown = _message(replace(batch, lines=batch.lines[:room]), request)
                 yield shown | {"complete": True, "older": earlier_lines >= EARLIER_LINES, "later": True}
@@ -161,9 +199,12 @@ async def _messages(state: ClusterState, request: LogRequest) -> AsyncGenerator[
                 yield _message(batch, request) | {"complete": True, "older": has_older}
                 break
             yield _message(batch, request)
+        had_missing = watcher.has_new_warning
         async for batch in batches:
+            watcher.has_new_warning |= bool(batch.warnings)
             yield _message(batch, request)
             await state.clock.sleep(len(batch.lines) / MAX_LINES_PER_S)
+    watcher.has_new_warning = had_missing  # the last warning only says that no more lines will follow
 
 
 async def stream_logs(
@@ -171,14 +212,31 @@ async def stream_logs(
 ) -> None:
     """Stream log lines to a page.
 
-    The page's lines are replaced after a retry, or when a removed service or stack is re-created.
+    The page's lines are replaced after a retry, when a missing node returns, or when a removed service or stack is
+    re-created.
     """
+    watcher = _MissingNodeWatcher(state, request)
+
+    async def show() -> None:
+        await _show_logs(state, request, watcher, send)
+        await asyncio.Event().wait()  # a node may return after the search has ended
+
+    while True:
+        await race(show(), watcher.until_return())
+
+
+async def _show_logs(
+    state: ClusterState,
+    request: LogRequest,
+    watcher: _MissingNodeWatcher,
+    send: Callable[[dict[str, Any]], Awaitable[None]],
+) -> None:
     await send({"logs": {"clear": True}})
     is_retry = False
     while True:
         is_following = not request.until and request.requests is None
         try:
-            async with aclosing(_messages(state, request)) as messages:
+            async with aclosing(_messages(state, request, watcher)) as messages:
                 async for message in messages:
                     await send({"logs": {"clear": is_retry, **message}})
                     is_retry, is_following = False, is_following and "later" not in message

@@ -1,10 +1,14 @@
 """The forms that edit a service.
 
 A form is converted to flags of `service update`, so the dashboard and the CLI check and apply a change alike.
+
+The service may change while its form is open. So the form's field `shown` has a digest of each variable, setting and
+constraint that it started with, and only what differs from those counts as an edit.
 """
 
 from __future__ import annotations
 
+import hashlib
 import re
 import shlex
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -99,22 +103,44 @@ SETTINGS: Final[Mapping[str, Sequence[Setting]]] = {
 """The settings by the heading of their group."""
 
 
+def shown_digests(spec: ServiceSpec) -> str:
+    """Return the value of the field `shown` for a form that is filled from this spec."""
+    env = spec.task.container.env
+    items = [("env", text) for entry in env for text in (entry, entry.partition("=")[0])]
+    items += ((setting.flag, _field_text(setting, spec)) for group in SETTINGS.values() for setting in group)
+    items += (("constraint", constraint.strip()) for constraint in spec.task.placement.constraints)
+    return " ".join(_digest(*item) for item in items)
+
+
+def _digest(kind: str, text: str) -> str:
+    return hashlib.sha256(f"{kind} {text}".encode()).hexdigest()[:16]
+
+
+def _was_shown(spec: ServiceSpec, form: Mapping[str, str]) -> Callable[[str, str], bool]:
+    digests = set((form.get("shown") or shown_digests(spec)).split())
+    return lambda kind, text: _digest(kind, text) in digests
+
+
+def _field_text(setting: Setting, spec: ServiceSpec) -> str:
+    # Browsers remove line breaks from a one-line field. That must not count as an edit by the user.
+    return setting.read(spec).replace("\r", "").replace("\n", "")
+
+
 def settings_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
-    """Yield the flags for the fields of the settings form that differ from the spec."""
+    """Yield the flags for the fields of the settings form that the user has edited."""
+    was_shown = _was_shown(spec, form)
     for setting in (setting for group in SETTINGS.values() for setting in group if setting.flag in form):
-        # Browsers remove line breaks from a one-line field. That must not count as an edit by the user.
-        shown = setting.read(spec).replace("\r", "").replace("\n", "")
-        if (entered := form[setting.flag].strip()) != shown:
+        if not was_shown(setting.flag, entered := form[setting.flag].strip()):
             yield FlagValue(setting.flag, entered or setting.when_empty)
     if "constraints" in form:
-        old = [constraint.strip() for constraint in spec.task.placement.constraints]
+        old = {constraint.strip(): constraint for constraint in spec.task.placement.constraints}
         new = [line.strip() for line in form["constraints"].splitlines() if line.strip()]
-        yield from (
-            FlagValue("constraint-rm", constraint)
-            for constraint in spec.task.placement.constraints
-            if constraint.strip() not in new
-        )
-        yield from (FlagValue("constraint-add", constraint) for constraint in new if constraint not in old)
+        for text, constraint in old.items():
+            if text not in new and was_shown("constraint", text):
+                yield FlagValue("constraint-rm", constraint)
+        for text in new:
+            if text not in old and not was_shown("constraint", text):
+                yield FlagValue("constraint-add", text)
 
 
 def environment_text(env: Iterable[str]) -> str:
@@ -132,13 +158,14 @@ def _environment_line(entry: str) -> str:
 
 
 def environment_flags(spec: ServiceSpec, form: Mapping[str, str]) -> Iterator[FlagValue]:
-    """Yield the flags that turn the spec's variables into those of the form's `.env` text."""
+    """Yield the flags for the variables that the user has edited in the form's `.env` text."""
     if "variables" not in form:
         raise invalid("the form was sent without its environment variables field: reload the page")
     old = {entry.partition("=")[0]: entry for entry in spec.task.container.env}
     new = _parse_environment(form["variables"].replace("\r\n", "\n"), old.values())
-    yield from (FlagValue("env-rm", name) for name in old if name not in new)
-    yield from (FlagValue("env-add", entry) for name, entry in new.items() if old.get(name) != entry)
+    was_shown = _was_shown(spec, form)
+    yield from (FlagValue("env-rm", name) for name in old if name not in new and was_shown("env", name))
+    yield from (FlagValue("env-add", entry) for entry in new.values() if not was_shown("env", entry))
 
 
 def _parse_environment(text: str, current: Iterable[str]) -> dict[str, str]:

@@ -18,7 +18,14 @@ from swarmpy.client.sessions import ContainerSession, Ended, Output
 from swarmpy.errors import invalid
 from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
-SHELL: Final = ("sh", "-c", "export TERM=xterm-256color; if command -v bash >/dev/null; then exec bash; fi; exec sh")
+_START_SHELL: Final = """
+export TERM=xterm-256color
+[ "$(locale charmap 2>/dev/null)" = UTF-8 ] || export LC_CTYPE=C.UTF-8 LANG="${LANG:-C.UTF-8}"
+stty iutf8 2>/dev/null
+if command -v bash >/dev/null; then exec bash; fi; exec sh
+"""
+SHELL: Final = ("sh", "-c", _START_SHELL)
+"""The browser sends UTF-8. Without a UTF-8 locale, bash takes the bytes of `ö` for editing commands."""
 MAX_UNACKNOWLEDGED: Final = 16
 """The maximum number of output messages that the page has not acknowledged.
 

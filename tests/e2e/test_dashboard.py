@@ -19,7 +19,8 @@ from scripts.cluster import Cluster, until
 from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.dashboard.time_zones import COOKIE as ZONE_COOKIE
-from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.alerts.receivers import ReceiverKind
+from swarmpy.model.spec.service_spec import STACK_LABEL, Placement
 from swarmpy.model.states import Availability
 from tests.support.browser import isolated_browser, terminal_screen
 
@@ -32,6 +33,13 @@ pytestmark = [
 
 MARKUP = "\"'><img src=x id=injected onerror=alert(1)><script>alert(1)</script>"
 FAST = UpdateConfig(parallelism=0, monitor_s=0.1)
+# In one step, so that the click comes before the pause in typing has ended.
+TYPE_AND_CLICK = """([text, selector]) => {
+    const input = document.querySelector("#filter input");
+    input.value = text;
+    input.dispatchEvent(new Event("input", { bubbles: true }));
+    document.querySelector(selector).click();
+}"""
 expect.set_options(timeout=30_000)
 
 
@@ -78,7 +86,7 @@ def command_line(arguments):
 async def confirm(page, button, arguments):
     """Open an action's dialog, check its command, and submit it."""
     await page.get_by_role("button", name=button).click()
-    await expect(page.locator("dialog[open] code").last).to_have_text(command_line(arguments))
+    await expect(page.locator("dialog[open] .command code")).to_have_text(command_line(arguments))
     await page.locator("dialog[open] [type=submit]").click()
     await expect(page.locator("dialog[open]")).to_have_count(0)
 
@@ -195,8 +203,28 @@ async def test_logs_follow_search_and_outlive_their_service(site, page, tmp_path
     await page.goto(f"{site.url}/logs?service=logger&q=an")
     await expect(lines).to_have_text(["banana"])
     async with page.expect_download() as download:
-        await page.get_by_role("button", name="Download").click()
-    assert (await (await download.value).path()).read_text().endswith(" | banana\n")
+        await page.evaluate(TYPE_AND_CLICK, ["cherry", "#download button"])
+    (saved,) = (await (await download.value).path()).read_text().splitlines()
+    assert saved.endswith(" | cherry")
+    await page.evaluate(TYPE_AND_CLICK, ["pine", ".choices a:last-child"])
+    await expect(page).to_have_url(re.compile("q=pine&since=7d"))
+
+
+async def test_logs_recover_when_a_node_returns(site, page):
+    leader = await site.cluster.leader()
+    away = next(node for node in site.cluster.managers if node not in (leader, site.node))
+    spec = shell_service("away", "echo hello; exec sleep 600")
+    spec = replace(spec, task=replace(spec.task, placement=Placement((f"node.hostname=={away.name}",))))
+    await site.client.converge((await site.client.services.create(spec)).service)
+    await page.goto(f"{site.url}/logs?service=away")
+    await expect(page.locator("#log")).to_contain_text("hello")
+    away.power_off()
+    await page.reload()
+    await expect(page.locator("#log-notices")).to_contain_text(f"node {away.name}")
+    await away.restart()
+    await expect(page.locator("#log")).to_contain_text("hello")
+    await expect(page.locator("#log-notices")).to_be_empty()
+    await site.client.services.remove("away")
 
 
 async def test_edit_environment_with_a_preview(site, page):
@@ -207,10 +235,47 @@ async def test_edit_environment_with_a_preview(site, page):
     await page.get_by_role("button", name="Preview").click()
     await expect(page.locator(".diff ins")).to_have_text("slow")
     await page.get_by_label("Variables").fill(f'# a comment\nMODE="{MARKUP[1:]}"')
+    await page.keyboard.press("Escape")
+
+    def change(spec):
+        container = replace(spec.task.container, env=("OTHER=theirs",))
+        return replace(spec, mode=ServiceMode(replicas=1), task=replace(spec.task, container=container))
+
+    await site.client.services.modify("edited", change)
+    await expect(page.locator("#environment dd")).to_have_text("theirs")
+    await page.get_by_role("button", name="Edit").click()
     await page.get_by_role("button", name="Preview").click()
+    await expect(page.locator("dialog[open] .panel")).to_contain_text("has changed since you opened")
     await page.get_by_role("button", name="Apply").click()
-    await expect(page.locator("#environment dd")).to_have_text(MARKUP[1:])
+    await expect(page.locator("#environment dd")).to_have_text(["theirs", MARKUP[1:]])
+
+    await page.get_by_role("button", name="Roll back").click()
+    await expect(page.locator("dialog[open] .changes")).to_have_text(re.compile(r"environment MODE\s+set → not set"))
+    await page.goto(f"{site.url}/services/edited?tab=history&version=1")
+    await expect(page.locator("#comparison")).to_contain_text("environment OTHER")
+    await page.get_by_role("button", name="Roll back to version 1").click()
+    await expect(page.locator("dialog[open] .changes dt")).to_have_text(["environment MODE", "environment OTHER"])
     await site.client.services.remove("edited")
+
+
+async def test_a_receiver_shows_the_result_of_its_test(site, page):
+    statuses = [500, 200]
+
+    async def respond(request):
+        return web.Response(status=statuses[0])
+
+    async with RawTestServer(respond) as hook:
+        await site.client.alerts.add(str(hook.make_url("/")), ReceiverKind.JSON, name="chat", stacks=["none"])
+        await page.goto(f"{site.url}/alerts")
+        row = page.locator("#receivers").get_by_role("row", name="chat")
+        await row.get_by_role("button", name="Test").click()
+        await page.get_by_role("button", name="Send").click()
+        await expect(row).to_contain_text("Failing")
+        assert "400" in site.errors.pop()
+        del statuses[0]
+        await page.get_by_role("button", name="Send").click()
+        await expect(row).to_contain_text("Delivered")
+        await site.client.alerts.remove("chat")
 
 
 @pytest.mark.needs("xterm.js")
@@ -228,6 +293,10 @@ async def test_terminal_survives_updates_and_ends_with_the_page(site, page):
     await expect(page.locator("#ready")).to_have_text("2 of 2")
     await page.keyboard.type("echo answer=$kept\n")
     await expect(screen).to_contain_text("answer=42")
+    await page.keyboard.type("word=größeö")
+    await page.keyboard.press("Backspace")
+    await page.keyboard.type('; echo "<$word>"\n')
+    await expect(screen).to_contain_text("<größe>")
 
     async def has_ended():
         return not await asyncio.to_thread(Path(f"/proc/{pid}").exists)
@@ -240,13 +309,18 @@ async def test_drain_asks_first_and_activate_undoes_it(site, page):
     async def availability():
         return (await site.client.nodes.get("node3")).spec.availability
 
+    spec = shell_service("pinned", "exec sleep 600")
+    spec = replace(spec, task=replace(spec.task, placement=Placement(("node.hostname==node3",))))
+    await site.client.converge((await site.client.services.create(spec)).service)
     await page.goto(f"{site.url}/nodes")
     await expect(page.locator("#raft tbody tr")).to_have_count(3)
     await page.locator("#map").get_by_role("link", name="node3", exact=True).click()
     await page.get_by_role("button", name="Drain").click()
+    await expect(page.locator("dialog[open] .panel")).to_contain_text("pinned")
     await page.keyboard.press("Enter")  # Cancel has the focus
     assert await availability() is Availability.ACTIVE
     await confirm(page, "Drain", "node update --availability drain node3")
+    await site.client.services.remove("pinned")
     assert await availability() is Availability.DRAIN
     await confirm(page, "Activate", "node update --availability active node3")
     assert await availability() is Availability.ACTIVE

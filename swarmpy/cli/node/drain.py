@@ -34,7 +34,7 @@ def drain(session: Session, ref: str, detach: bool, move_volumes: bool, yes: boo
     `swarmpy node update --availability active NODE`.
     """
     node = session.run(lambda client: _after_transfers(session, client, ref))
-    effects = session.run(lambda client: _describe(client, node, move_volumes=move_volumes))
+    effects = session.run(lambda client: describe_drain(client, node, move_volumes=move_volumes))
     text = "\n".join((f"Draining node {node.name} has these effects:", *(f"  - {effect}" for effect in effects)))
     if effects and not confirm(session, text, yes=yes):
         session.echo("The node was not drained.")
@@ -77,7 +77,7 @@ async def _after_transfers(session: Session, client: Client, ref: str) -> Node:
     return node
 
 
-async def _describe(client: Client, node: Node, *, move_volumes: bool) -> list[str]:
+async def describe_drain(client: Client, node: Node, *, move_volumes: bool) -> list[str]:
     """Return the effects of a node's drain. Raises an error if one of its volumes could not move."""
     impact = await client.nodes.drain_impact(node.id, move_volumes=move_volumes)
     effects, planned = list(impact.warnings), set[str]()

@@ -8,7 +8,7 @@ from functools import partial
 from swarmpy.dashboard.actions import access, alerts, nodes, operations, services
 from swarmpy.dashboard.actions.base import Action
 from swarmpy.dashboard.service_forms import environment_flags, settings_flags
-from swarmpy.model.states import Availability, enum_name
+from swarmpy.model.states import enum_name
 from swarmpy.model.workload.rollout_status import RolloutAction
 
 
@@ -39,6 +39,6 @@ def build_actions(environ: Mapping[str, str] | None) -> dict[str, Action]:
         "mute": alerts.mute,
         "unmute": alerts.unmute,
         "cancel-operation": operations.cancel,
-        "drain": partial(nodes.set_availability, Availability.DRAIN),
-        "activate": partial(nodes.set_availability, Availability.ACTIVE),
+        "drain": nodes.drain,
+        "activate": nodes.activate,
     }

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from swarmpy.cli.access import grants as flags
 from swarmpy.client import Client
-from swarmpy.dashboard.actions.base import Form, Panel, choice_of, text_of, words_of
+from swarmpy.dashboard.actions.base import Form, Panel, ask_first, choice_of, text_of, words_of
 from swarmpy.errors import invalid
 from swarmpy.model.access.users import Grant, Role
 
@@ -23,10 +23,11 @@ async def create_token(client: Client, _: str, form: Form) -> Panel:
     grants, warnings = await _grants(client, form)
     if bool(user) == bool(grants):
         raise invalid("choose either a user, or a role and its stacks")
+    if panel := ask_first(form, warnings, "Create"):
+        return panel
     cluster = (await client.cluster.get()).cluster
     created = await client.tokens.create(text_of(form, "name"), user=user, grants=grants, ttl_s=ttl_s)
-    warnings += flags.credential_warnings(cluster)
-    return Panel("panels/token.html", {"created": created, "warnings": warnings})
+    return Panel("panels/token.html", {"created": created, "warnings": flags.credential_warnings(cluster)})
 
 
 async def revoke_token(client: Client, token_id: str, form: Form) -> list[str]:
@@ -34,10 +35,12 @@ async def revoke_token(client: Client, token_id: str, form: Form) -> list[str]:
     return ["Revoked the token"]
 
 
-async def create_user(client: Client, _: str, form: Form) -> list[str]:
+async def create_user(client: Client, _: str, form: Form) -> list[str] | Panel:
     grants, warnings = await _grants(client, form)
+    if panel := ask_first(form, warnings, "Create"):
+        return panel
     user = await client.users.create(text_of(form, "name"), grants)
-    return [f"Created {user.name}, who needs a token to connect", *warnings]
+    return [f"Created {user.name}, who needs a token to connect"]
 
 
 async def remove_user(client: Client, user_id: str, form: Form) -> list[str]:

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import enum
-from collections.abc import Awaitable, Callable, Mapping
+import hashlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from swarmpy.client import Client
@@ -26,6 +27,23 @@ Action = Callable[[Client, str, Form], Awaitable[list[str] | Panel]]
 
 It returns either a `Panel` or a list of strings. The first string is the message to show, and the rest are warnings.
 """
+
+
+def review_digest(*shown: object) -> str:
+    """Return the digest of a preview. The panel puts it in the form's field `reviewed`."""
+    return hashlib.sha256(repr(shown).encode()).hexdigest()
+
+
+def ask_first(form: Form, warnings: Sequence[str], submit: str) -> Panel | None:
+    """Return a panel with an action's warnings, or None if the action may proceed.
+
+    It may if there are no warnings, or the user has seen these same ones. A dialog that shows them as soon as it opens
+    sends the field `preview`, with which the action never proceeds.
+    """
+    digest = review_digest(*warnings)
+    if "preview" not in form and (not warnings or form.get("reviewed") == digest):
+        return None
+    return Panel("panels/warnings.html", {"warnings": warnings, "digest": digest, "submit": submit})
 
 
 def text_of(form: Form, name: str) -> str:

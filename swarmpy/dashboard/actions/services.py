@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import io
 from collections.abc import Callable, Iterable, Mapping
 from functools import partial
@@ -13,12 +12,12 @@ from msgspec.structs import replace
 from swarmpy.cli.session import Session
 from swarmpy.client import Client, Code, Runtime, ServiceFilter, ServiceSpec, SwarmError
 from swarmpy.compose.diff.diff import diff_specs, replaces_tasks
-from swarmpy.dashboard.actions.base import Form, Panel
+from swarmpy.dashboard.actions.base import Form, Panel, ask_first, review_digest
 from swarmpy.dashboard.service_forms import FlagValue, apply_flags, update_command
 from swarmpy.dashboard.status import update_badge
 from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
-from swarmpy.errors import invalid
-from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.errors import invalid, precondition
+from swarmpy.model.spec.service_spec import STACK_LABEL, with_replicas
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.service import Service
 from swarmpy.util.units import is_whole_number
@@ -34,8 +33,13 @@ def _number(form: Form, name: str, maximum: int) -> int:
     return int(text)
 
 
-async def scale(client: Client, service_id: str, form: Form) -> list[str]:
+async def scale(client: Client, service_id: str, form: Form) -> list[str] | Panel:
     replicas = _number(form, "replicas", MAX_NUMBER)
+    if "may_check" in form:  # a dry run needs the deployer role
+        spec = (await client.services.get(service_id)).service.spec
+        check = await client.services.check(replace(spec, mode=with_replicas(spec.mode, replicas)))
+        if panel := ask_first(form, check.warnings, "Scale"):
+            return panel
     written = await client.services.scale(service_id, replicas)
     return [f"Scaling {written.service.name} to {replicas}", *written.warnings]
 
@@ -46,7 +50,9 @@ async def restart(client: Client, service_id: str, form: Form) -> list[str]:
     return [f"{verb} {written.service.name}", *written.warnings]
 
 
-async def change_image(environ: Mapping[str, str] | None, client: Client, service_id: str, form: Form) -> list[str]:
+async def change_image(
+    environ: Mapping[str, str] | None, client: Client, service_id: str, form: Form
+) -> list[str] | Panel:
     """Change a service's image, and pin its digest as `service update` does, with the user's registry logins."""
     image = form.get("image", "").strip()
     if not image:
@@ -61,8 +67,11 @@ async def change_image(environ: Mapping[str, str] | None, client: Client, servic
         pinned = (await resolver.resolve_again(_with_image(image, current), current)).task.container.image
     elif "@" not in image:
         warnings.write("The tag is not pinned to a digest, so nodes may run different versions of the image.")
+    check = await client.services.check(_with_image(pinned, current))
+    if panel := ask_first(form, [*warnings.getvalue().splitlines(), *check.warnings], "Update"):
+        return panel
     written = await client.services.modify(service_id, partial(_with_image, pinned))
-    return [f"Updating {written.service.name} to {image}", *warnings.getvalue().splitlines(), *written.warnings]
+    return [f"Updating {written.service.name} to {image}", *written.warnings]
 
 
 def _with_image(image: str, spec: ServiceSpec) -> ServiceSpec:
@@ -87,14 +96,15 @@ async def edit(
 ) -> list[str] | Panel:
     """Preview or apply the change that a form makes to a service.
 
-    The change is applied only if the digest in the form shows that the user has previewed this same change.
+    The change is applied only if the digest in the form shows that the user has previewed this same change. If the
+    service has changed since the form was opened, only the user's own edits are applied to it.
     """
-    service = await _unchanged_service(client, service_id, form)
+    service = (await client.services.get(service_id)).service
     flags = list(to_flags(service.editable_spec, form))
     spec, command = apply_flags(service.spec, flags), update_command(service.name, flags)
     if not (changes := diff_specs(service.spec, spec, networks={})):
         raise invalid("nothing has changed: edit at least one field")
-    digest = hashlib.sha256(command.encode()).hexdigest()
+    digest = review_digest(command, changes)
     if form.get("reviewed") == digest:
         written = await client.services.update(service, spec)
         return [f"Updating {service.name}", *written.warnings]
@@ -104,6 +114,8 @@ async def edit(
             Code.PERMISSION_DENIED, "\n".join(f"not allowed: {refusal.message}" for refusal in check.refusals)
         )
     warnings = list(check.warnings)
+    if service.spec_revision != _number(form, "revision", MAX_REVISION):
+        warnings.append("The service has changed since you opened this form. Only what is listed above changes now.")
     if service.stack:
         warnings.append(f"The next deploy of the stack {service.stack} undoes this, unless you also change its file.")
     if update_badge(service):
@@ -145,11 +157,13 @@ async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[s
     members = await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))
     if any(member.service.spec_revision > revision for member in members):
         raise _changed_since_opened(f"stack {stack}")
-    messages = [f"Rolling back {stack}"]
-    for step in await client.services.rollback_stack(stack):
+    steps, messages = await client.services.rollback_stack(stack), list[str]()
+    for step in steps:
         notes = (f"skipped, because {step.skip_reason}",) if step.skip_reason else step.warnings
         messages += (f"{step.name}: {note}" for note in notes)
-    return messages
+    if all(step.skip_reason for step in steps):
+        raise precondition("\n".join(("no service was rolled back", *messages)))
+    return [f"Rolling back {stack}", *messages]
 
 
 async def control_update(action: RolloutAction, client: Client, service_id: str, form: Form) -> list[str]:

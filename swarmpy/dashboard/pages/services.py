@@ -6,6 +6,8 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
+from msgspec.structs import replace
+
 from swarmpy.client import Client
 from swarmpy.client.rollout_reports import rollout_lines
 from swarmpy.dashboard.charts import usage_charts
@@ -13,16 +15,16 @@ from swarmpy.dashboard.pages.base import Page, PageContext, PageNotFoundError, b
 from swarmpy.dashboard.pages.logs import MAX_TASK_CHOICES, log_page
 from swarmpy.dashboard.pages.resources import route_listing, stack_volumes
 from swarmpy.dashboard.pages.timeline import service_versions, timeline_values
-from swarmpy.dashboard.service_forms import SETTINGS, environment_text
-from swarmpy.dashboard.spec_changes import spec_changes
+from swarmpy.dashboard.service_forms import SETTINGS, environment_text, shown_digests
+from swarmpy.dashboard.spec_changes import SpecChange, spec_changes
 from swarmpy.dashboard.status import Badge, deploy_badge, stack_badge, update_badge, update_controls
 from swarmpy.model.deploys.restrictions import keep_restrictions
-from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.networking.route import EdgeSpec
 from swarmpy.model.reports.stats import Usage
 from swarmpy.model.reports.task_counts import TaskCounts
 from swarmpy.model.reports.urls import port_urls, route_url, site_urls
-from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.failures import count_restarts
 from swarmpy.model.workload.rollout_progress import failed_hook, is_retired, promotion_time
@@ -157,8 +159,28 @@ def _deploy_values(view: PageContext, stack: str, services: list[Service]) -> di
         "live": live,
         "source": live.source if live else origin and origin.source,
         "deploys": deploys,
+        "undone": _deploy_to_undo(deploys.value or (), services),
         "deploy_rows": [(deploy, deploy_badge(deploy.result)) for deploy in deploys.value or ()],
     }
+
+
+def _deploy_to_undo(
+    deploys: Iterable[StackDeploy], services: list[Service]
+) -> tuple[StackDeploy, dict[str, list[SpecChange]]] | None:
+    """Return the latest deploy that changed services, and what its rollback changes in each of them.
+
+    The list is empty for a service that has changed again, since its previous spec is not the one before the deploy.
+    """
+    for deploy in deploys:
+        if revisions := {row.name: row.spec_revision for row in deploy.services if row.is_changed}:
+            return deploy, {
+                service.name: spec_changes(service.spec, keep_restrictions(service.spec, service.previous_spec))
+                if service.spec_revision == revisions[service.name]
+                else []
+                for service in services
+                if service.name in revisions and service.previous_spec is not None
+            }
+    return None
 
 
 def service_detail(view: PageContext, ref: str) -> Page:
@@ -229,9 +251,10 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
             running = [task for task in tasks if task.is_wanted and task.state is TaskState.RUNNING]
             return {"choices": running[:MAX_TASK_CHOICES]}
         case "environment":
-            return {"variables": environment_text(service.spec.task.container.env)}
+            variables = environment_text(service.spec.task.container.env)
+            return {"variables": variables, "shown_digests": shown_digests(service.editable_spec)}
         case "configuration":
-            return {"settings": SETTINGS}
+            return {"settings": SETTINGS, "shown_digests": shown_digests(service.editable_spec)}
         case "placement":
             verdicts = view.query(
                 ("explain", service.id), lambda client: client.services.explain(service.id), follows_store=True
@@ -244,8 +267,16 @@ def _tab_values(view: PageContext, service: Service, tab: str, tasks: list[Task]
                 (version for version in versions.value or () if str(version.number) == view.parameter("version")), None
             )
             differences = spec_changes(compared.spec, service.spec) if compared else []
-            return {"versions": versions, "compared": compared, "differences": differences}
+            restored = _restored_changes(service.spec, compared.spec) if compared else []
+            return {"versions": versions, "compared": compared, "differences": differences, "restored": restored}
     return {}
+
+
+def _restored_changes(current: ServiceSpec, earlier: ServiceSpec) -> list[SpecChange]:
+    """Return what `service rollback --to` changes. It keeps the scale of a service that is not a job."""
+    if not current.mode.kind.is_job:
+        earlier = replace(earlier, mode=current.mode, autoscaling=current.autoscaling)
+    return spec_changes(current, keep_restrictions(current, earlier))
 
 
 def task_rows(tasks: Iterable[Task]) -> list[TaskRow]:

@@ -24,6 +24,7 @@ from swarmpy.model.workload.hook import hook_job_name
 from swarmpy.model.workload.service import Service
 from swarmpy.util.units import format_duration
 
+MAX_NAMED_CHANGES: Final = 10
 LOGS_BEFORE_S: Final = 300
 LOGS_AFTER_S: Final = 60
 SAME_FAILURE_S: Final = 5.0
@@ -114,6 +115,8 @@ def _version_entry(version: HistoryEntry, previous: HistoryEntry | None, steps: 
     if version.restored_from:
         title = f"Version {version.number} restored version {version.restored_from}"
     changed = [change.field for change in spec_changes(previous.spec, version.spec)] if previous else []
+    if len(changed) > MAX_NAMED_CHANGES:
+        changed[MAX_NAMED_CHANGES:] = [f"and {len(changed) - MAX_NAMED_CHANGES} more"]
     details = (
         image_or_command(version.spec.task),
         f"commit {version.source.short}" if version.source else "",

@@ -10,6 +10,7 @@ const TYPING_MS = 120;
 const LOG_TYPING_MS = 400; // each search makes all nodes read their logs
 const TOAST_MS = 5000;
 const WARNING_MS = 15000;
+const OPEN_DRAFT = "dialog[open][data-keep]"; // a dialog gets data-keep when the user types in it
 
 if (!document.getElementById("main")) await loadPage();
 prepareLogs();
@@ -33,9 +34,9 @@ function subscribe() {
   if (socket?.readyState === WebSocket.OPEN) socket.send(location.pathname + location.search);
 }
 
-/** Replace the page with the sign-in form if the shared dashboard's session has ended. */
+/** Replace the page with the sign-in form if the shared dashboard's session has ended, unless text would be lost. */
 async function checkSession() {
-  if (!document.getElementById("sign-out")) return;
+  if (!document.getElementById("sign-out") || document.querySelector(OPEN_DRAFT)) return;
   const response = await fetch("/suggestions").catch(() => setOffline(true));
   if (response?.status === 401) location.reload();
 }
@@ -93,18 +94,35 @@ function parameterValue({ type, value, checked }) {
 
 const changedFilters = new Set();
 
+/** Write the values of filters to URL parameters or form data. */
+function setFilters(parameters, inputs) {
+  for (const input of inputs) {
+    const value = parameterValue(input);
+    if (value) parameters.set(input.dataset.parameter, value);
+    else parameters.delete(input.dataset.parameter);
+  }
+}
+
 const applyFilters = debounce(() => {
   const url = new URL(location);
   url.searchParams.delete("page");
-  for (const input of changedFilters) {
-    const value = parameterValue(input);
-    if (value) url.searchParams.set(input.dataset.parameter, value);
-    else url.searchParams.delete(input.dataset.parameter);
-  }
-  changedFilters.clear();
+  setFilters(url.searchParams, changedFilters);
   history.replaceState(null, "", url);
   subscribe();
 }, document.getElementById("log") ? LOG_TYPING_MS : TYPING_MS);
+
+// The page's links and its download get a filter only after a pause in typing, so add what has been typed since.
+document.addEventListener("formdata", ({ target, formData }) => {
+  if (target.id === "download") setFilters(formData, changedFilters);
+});
+
+document.addEventListener("click", ({ target }) => {
+  const link = target.closest(".choices a, .pager a");
+  if (!link) return;
+  const url = new URL(link.href);
+  setFilters(url.searchParams, [...changedFilters].filter((input) => !input.closest("#log-range")));
+  link.href = url;
+});
 
 const searchBox = document.querySelector("#search input");
 const suggestions = document.getElementById("suggestions");
@@ -124,6 +142,7 @@ document.addEventListener("input", ({ target }) => {
     changedFilters.add(target);
     applyFilters();
   } else if (target.closest("dialog")) {
+    target.closest("dialog").dataset.keep = "";
     showForm(target.form);
   }
 });
@@ -180,48 +199,67 @@ function toast(text, tone, duration = TOAST_MS) {
 
 function openDialog(dialog) {
   const form = dialog.querySelector("form");
-  form.reset();
+  if (!("keep" in dialog.dataset)) form.reset(); // Escape keeps what was typed, and Cancel discards it
   showForm(form);
   dialog.showModal();
   form.querySelector(":scope > .field input")?.select();
+  if ("previewed" in form.dataset) submitDialog(form, true);
 }
 
-async function post(form) {
+function closeDialog(dialog) {
+  delete dialog.dataset.keep;
+  dialog.close();
+}
+
+async function post(form, isPreview) {
   try {
     const body = new URLSearchParams(new FormData(form));
+    if (isPreview) body.set("preview", "");
     const response = await fetch(withKey(form.action), { method: "POST", body });
-    if (response.status === 401) return { error: "You are signed out. Sign in again." };
+    if (response.status === 401) return { error: "You are signed out. Sign in again in another tab, then retry here." };
     return await response.json();
   } catch {
     return { error: "The dashboard did not respond, so the change may or may not have been made." };
   }
 }
 
-document.addEventListener("submit", async (event) => {
-  const dialog = event.target.closest("dialog");
-  if ("keyed" in event.target.dataset) event.target.action = withKey(new URL(event.target.action).pathname);
-  if (!dialog) return;
-  event.preventDefault();
-  const button = dialog.querySelector("[type=submit]");
+async function submitDialog(form, isPreview = false) {
+  const dialog = form.closest("dialog");
+  const button = form.querySelector("[type=submit]");
   button.disabled = true;
-  const { error, message, warnings, panel } = await post(event.target);
+  const { error, message, warnings, panel } = await post(form, isPreview);
   button.disabled = false;
   if (error && dialog.open) {
     dialog.querySelector(".form-error").textContent = error;
     dialog.scrollTop = dialog.scrollHeight;
+  } else if (isPreview) {
+    showForm(form, panel?.trim());
   } else if (error) {
     toast(error, "bad", WARNING_MS);
   } else if (panel) {
     if (!dialog.open) dialog.showModal(); // a new token can be shown only now
-    showForm(event.target, panel);
-    [...dialog.querySelectorAll("footer .primary")].find((one) => one.checkVisibility()).focus();
+    showForm(form, panel);
+    if (form.querySelector(".final")) delete dialog.dataset.keep;
+    // After a warning, a second press of Enter must not proceed.
+    const stops = dialog.querySelectorAll(form.querySelector("[data-warning]") ? "[data-close]" : "footer .primary");
+    [...stops].find((stop) => stop.checkVisibility()).focus();
     dialog.querySelector(".panel").scrollIntoView();
   } else {
-    dialog.close();
+    closeDialog(dialog);
     toast(message, "good");
     for (const warning of warnings) toast(warning, "warn", WARNING_MS);
   }
+}
+
+document.addEventListener("submit", (event) => {
+  const form = event.target;
+  if ("keyed" in form.dataset) form.action = withKey(form.action);
+  if (!form.closest("dialog")) return;
+  event.preventDefault();
+  submitDialog(form);
 });
+
+addEventListener("beforeunload", (event) => document.querySelector(`${OPEN_DRAFT} textarea`) && event.preventDefault());
 
 // An open dialog is not updated, so ask for the current page when it closes.
 document.addEventListener("close", subscribe, true);
@@ -238,7 +276,7 @@ document.addEventListener("click", async ({ target }) => {
   if (!button) return;
   if (button.id === "theme") switchTheme();
   else if ("open" in button.dataset) openDialog(document.getElementById(button.dataset.open));
-  else if ("close" in button.dataset) button.closest("dialog").close();
+  else if ("close" in button.dataset) closeDialog(button.closest("dialog"));
   else if ("copy" in button.dataset) {
     await navigator.clipboard.writeText(button.previousElementSibling.textContent);
     toast("Copied", "good");

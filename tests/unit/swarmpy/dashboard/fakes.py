@@ -1,6 +1,7 @@
 """A fake client, and a dashboard that serves it on a loopback port."""
 
 import asyncio
+import re
 from contextlib import asynccontextmanager
 from types import SimpleNamespace
 
@@ -95,6 +96,11 @@ async def dashboard(client, *, signed_in=True, clock=None, **options):
 async def status(request):
     async with request as response:
         return response.status
+
+
+def reviewed(panel):
+    """Return the form field with which a browser confirms a panel."""
+    return {"reviewed": re.search(r'name="reviewed" value="(\w+)"', panel)[1]}
 
 
 async def post(http, origin, action, form):

@@ -1,6 +1,5 @@
 """The forms that edit a service, and the one that creates tokens."""
 
-import re
 from types import SimpleNamespace
 
 import pytest
@@ -10,13 +9,20 @@ from msgspec.structs import replace
 
 from swarmpy.client import SwarmError
 from swarmpy.client.service_results import SpecCheck
-from swarmpy.dashboard.service_forms import SETTINGS, apply_flags, environment_flags, environment_text, settings_flags
+from swarmpy.dashboard.service_forms import (
+    SETTINGS,
+    apply_flags,
+    environment_flags,
+    environment_text,
+    settings_flags,
+    shown_digests,
+)
 from swarmpy.errors import Problem
 from swarmpy.model.access.users import Grant, Role, Token
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Placement, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.workload.service import Service
-from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning
+from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning, reviewed
 
 
 def with_env(*env):
@@ -74,6 +80,17 @@ def test_only_edited_settings_change():
     assert apply_flags(spec, settings_flags(spec, form | edits)) == replace(spec, task=task)
 
 
+def test_only_the_users_edits_are_applied_to_a_service_that_has_changed():
+    opened, current = with_env("A=1", "B=1", "C=1", "D=1"), with_env("A=1", "B=2", "D=1", "E=1")
+    form = {"shown": shown_digests(opened), "variables": "A=mine\nB=1\nC=1"}
+    assert apply_flags(current, environment_flags(current, form)) == with_env("A=mine", "B=2", "E=1")
+
+    task = replace(opened.task, limits=Resources(nano_cpus=10**9), placement=Placement(("node.role==worker",)))
+    form = {"shown": shown_digests(opened), "limit-cpu": "", "limit-memory": "1g", "constraints": "node.labels.a==b"}
+    flags = settings_flags(replace(opened, task=task), form)
+    assert list(flags) == [("limit-memory", "1g"), ("constraint-add", "node.labels.a==b")]
+
+
 def editable_client(check=None):
     service, written = Service("s1", with_env("A=hunter2", "B=2"), spec_revision=4), []
     client = FakeClient(service)
@@ -94,10 +111,9 @@ async def test_only_the_previewed_change_is_applied():
         preview = (await post(http, origin, "edit-environment/s1", form))["panel"]
         assert "<del>hunter2</del>" in preview and "<ins>&lt;b&gt;</ins>" in preview
         assert "The next deploy of the stack shop undoes this" in preview
-        form["reviewed"] = re.search(r'name="reviewed" value="(\w+)"', preview)[1]
+        form |= reviewed(preview)
 
         assert "panel" in await post(http, origin, "edit-environment/s1", form | {"variables": "A=other"})
-        assert "has changed" in (await post(http, origin, "edit-environment/s1", form | {"revision": "3"}))["error"]
         assert written == []
         assert (await post(http, origin, "edit-environment/s1", form))["message"] == "Updating shop_web"
     assert written == [("A=<b>", "C=3")]
@@ -127,6 +143,24 @@ async def test_bad_form_changes_nothing(action, form, message):
     assert written == []
 
 
+async def test_scaling_asks_first_if_it_has_warnings():
+    (client, _), scaled = editable_client(SpecCheck(warnings=("two tasks would write one volume",))), []
+
+    async def scale(ref, replicas):
+        scaled.append(replicas)
+        return SimpleNamespace(service=client.rows[0], warnings=())
+
+    client.services.scale = scale
+    form = {"replicas": "2", "may_check": ""}
+    async with dashboard(client) as (http, origin, _):
+        panel = (await post(http, origin, "scale/s1", form))["panel"]
+        assert "two tasks would write one volume" in panel
+        assert "panel" in await post(http, origin, "scale/s1", form | {"reviewed": "other warnings"})
+        assert scaled == []
+        await post(http, origin, "scale/s1", form | reviewed(panel))
+    assert scaled == [2]
+
+
 async def test_environment_values_are_shown_on_request():
     async with dashboard(editable_client()[0]) as (http, _, _):
         for query in ("", "&values=shown"):
@@ -145,6 +179,8 @@ async def test_token_of_a_deployer_may_use_managers_if_there_are_no_workers():
     client.cluster.get = returning(SimpleNamespace(cluster=Cluster("c1")))
     async with dashboard(client) as (http, origin, _):
         form = {"name": "ci", "ttl": "1d", "role": "deployer", "stack": "blog, shop"}
-        panel = (await post(http, origin, "create-token/new", form))["panel"]
+        warning = (await post(http, origin, "create-token/new", form))["panel"]
+        assert "has no workers" in warning and requests == []
+        panel = (await post(http, origin, "create-token/new", form | reviewed(warning)))["panel"]
     assert requests == [{"user": "", "grants": [Grant(Role.DEPLOYER, ("blog", "shop"), ("managers",))], "ttl_s": 86400}]
-    assert "the-secret" in panel and "has no workers" in panel and "the user port is off" in panel
+    assert "the-secret" in panel and "the user port is off" in panel

@@ -1,5 +1,6 @@
 """The log page's stream and download, terminal colors, and the timeline that links to logs."""
 
+import asyncio
 import math
 import re
 from html import unescape
@@ -11,7 +12,16 @@ from hypothesis import strategies as st
 from swarmpy.client import Code, LogBatch, LogLine, SwarmError
 from swarmpy.client.log_lines import MissingNode
 from swarmpy.dashboard.ansi import MAX_SEQUENCES, parse_spans
-from swarmpy.dashboard.logs import BACKLOG_LINES, EARLIER_LINES, MAX_LINE_BYTES, LogRequest, format_lines
+from swarmpy.dashboard.logs import (
+    BACKLOG_LINES,
+    EARLIER_LINES,
+    MAX_LINE_BYTES,
+    RETRY_PAUSE_S,
+    LogRequest,
+    format_lines,
+    stream_logs,
+)
+from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.time_zones import COOKIE, parse_zone
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.deploys.history import HistoryEntry
@@ -22,7 +32,7 @@ from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import Service, SourceRevision
 from swarmpy.model.workload.task import Task
-from tests.support.clock import FakeClock
+from tests.support.clock import FakeClock, settle
 from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, returning
 
 SILENT = MissingNode("n2", "two", "did not respond")
@@ -96,6 +106,35 @@ async def test_stream_names_silent_nodes_and_restarts_only_for_another_search():
         {"ref": "removed", "last": BACKLOG_LINES, "follow": True},
         {"ref": "", "stack": "shop", "grep": r"(?i)a\.b", "since": 5, "until": 9, "last": BACKLOG_LINES},
     ]
+
+
+async def test_search_restarts_when_a_missing_node_returns():
+    clock, client, sent = FakeClock(), FakeClient(), []
+    batches = [LogBatch((), (str(SILENT),), (SILENT,), caught_up=True)]
+
+    async def search_logs(ref, *, follow, **options):
+        yield batches[0]
+        if follow:
+            await asyncio.Event().wait()
+
+    async def send(message):
+        sent.append(message["logs"])
+
+    async def pass_time():
+        for _ in range(50):
+            await settle()
+            await clock.advance(RETRY_PAUSE_S)
+
+    client.search_logs = search_logs
+    request = LogRequest.from_parameters({"service": "web"})
+    stream = asyncio.create_task(stream_logs(ClusterState(client, clock), request, send))
+    await pass_time()
+    assert [(message["clear"], message.get("notices")) for message in sent] == [(True, None), (False, [NOTICE])]
+    batches[0] = LogBatch((line(b"apple"),), caught_up=True)
+    await pass_time()
+    stream.cancel()
+    cleared, found = sent[2:]
+    assert (cleared, len(found["lines"]), found["notices"]) == ({"clear": True}, 1, [])
 
 
 async def test_requests_are_searched_by_route_and_kind():

@@ -13,6 +13,7 @@ from yarl import URL
 
 from swarmpy.client import Change, Changes, Code, SwarmError
 from swarmpy.client.contexts import ContextStore
+from swarmpy.client.service_results import SpecCheck
 from swarmpy.dashboard import server
 from swarmpy.dashboard.charts import CPU, draw_chart
 from swarmpy.dashboard.command import cluster_name
@@ -52,7 +53,7 @@ from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import NodeVerdict
 from tests.support.clock import FakeClock
 from tests.support.releases import paused_by_hand, rolled_back, with_canary
-from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning, status
+from tests.unit.swarmpy.dashboard.fakes import FakeClient, dashboard, post, returning, reviewed, status
 
 X = "\"'></title></code><injected injected=1>/?#{{7*7}}`<injected>`"
 LISTS = ("", "services", "stacks", "jobs", "nodes", "events", "routes", "networks", "volumes", "configs", "secrets")
@@ -350,7 +351,7 @@ async def test_bad_action_is_explained(action, form, message):
 
 
 async def change_image(before, image, resolve, **options):
-    """Return the image that the action writes, and its warnings."""
+    """Return the image that the action writes, and the panel that it shows first, if any."""
     client, written = FakeClient(), []
     web = Service("s1", spec.ServiceSpec(name="web", task=spec.TaskSpec(container=spec.ContainerSpec(before))))
 
@@ -359,19 +360,19 @@ async def change_image(before, image, resolve, **options):
         return SimpleNamespace(service=web, warnings=())
 
     client.services.get, client.services.modify = returning(SimpleNamespace(service=web)), modify
-    client.images = SimpleNamespace(resolve=resolve)
-    async with (
-        dashboard(client, **options) as (http, origin, _),
-        http.post("/actions/image/s1", data={"image": image}, headers={"Origin": origin}) as response,
-    ):
-        return written[0], (await response.json())["warnings"]
+    client.images, client.services.check = SimpleNamespace(resolve=resolve), returning(SpecCheck())
+    async with dashboard(client, **options) as (http, origin, _):
+        if warning := (await post(http, origin, "image/s1", {"image": image})).get("panel"):
+            assert written == []
+            await post(http, origin, "image/s1", {"image": image} | reviewed(warning))
+    return written[0], warning
 
 
 async def test_failed_digest_lookup_is_a_warning():
     async def resolve(image, auth=None):
         raise SwarmError(Code.UNAVAILABLE, "the registry is down")
 
-    image, (warning,) = await change_image("app:1", "app:2", resolve)
+    image, warning = await change_image("app:1", "app:2", resolve)
     assert image == "app:2"
     assert "the registry is down" in warning
 
@@ -382,7 +383,7 @@ async def test_private_image_is_resolved_with_the_users_login(tmp_path):
 
     (tmp_path / "config.json").write_text(json.dumps({"auths": {"127.0.0.1:1": {"auth": "bWU6cHc="}}}))
     changed = await change_image("app:1", "127.0.0.1:1/app:2", resolve, environ={"DOCKER_CONFIG": str(tmp_path)})
-    assert changed == ("127.0.0.1:1/app:2@me", [])
+    assert changed == ("127.0.0.1:1/app:2@me", None)
 
 
 async def test_the_overview_lists_operations_and_cancels_them():
@@ -463,7 +464,7 @@ def test_rollback_preview_hides_text_values():
     task = spec.TaskSpec(container=spec.ContainerSpec("web:2", env=("A=b",)), limits=spec.Resources(nano_cpus=10**9))
     assert spec_changes(spec.ServiceSpec(task=task), spec.ServiceSpec()) == [
         ("image", "web:2", ""),
-        ("environment", "", ""),
+        ("environment A", "set", "not set"),
         ("limits CPU", "1", "0"),
     ]
 
