@@ -15,8 +15,8 @@ import grpc.aio
 from swarmpy.api.v1.access_pb2 import WhoAmIRequest
 from swarmpy.api.v1.control_pb2 import CheckSpecResponse
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.access.audit.records import request_targets
-from swarmpy.manager.access.audit.trail import AuditTrail
+from swarmpy.manager.access.audit.records import request_detail, request_targets
+from swarmpy.manager.access.audit.trail import AuditedCall, AuditTrail
 from swarmpy.manager.access.authentication import authenticate, check_policy, check_unchanged
 from swarmpy.manager.access.caller import ANONYMOUS_USER, LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.store.store import Store
@@ -90,11 +90,13 @@ class CallerInterceptor(grpc.aio.ServerInterceptor):
         with acting_as(caller):
             try:
                 check_policy(caller)
-                # `NodeCallProxy` records the calls that it relays, since it knows their targets.
-                if self._audit is not None and policy.audit is not Audit.CHANGES and policy.runs is not Runs.NODE:
-                    await self._audit.record_access(caller, request_targets(self._store.view(), request))
                 if self._audit is not None and isinstance(request, WhoAmIRequest) and request.is_sign_in:
                     await self._audit.record_sign_in(caller)
+                # `NodeCallProxy` records the calls that it relays, since it knows their targets.
+                if self._audit is not None and policy.audit is not Audit.CHANGES and policy.runs is not Runs.NODE:
+                    async with AuditedCall(self._audit, caller) as audited:
+                        await audited.start(request_targets(self._store.view(), request), request_detail(request))
+                        return await handle(caller, request, context)
                 response = await handle(caller, request, context)
                 if self._audit is not None and isinstance(response, CheckSpecResponse):
                     await self._audit.record_dry_run(caller, request, response)

@@ -60,7 +60,7 @@ class Renderer:
 
     def fragment(self, state: ClusterState, url: URL) -> tuple[Page, str]:
         """Return the page and the HTML of its live part, for a WebSocket."""
-        view = PageContext(state, url)
+        view = PageContext(state, url, is_live=True)
         page = build_page(view)
         return page, self._render(state, view, page, page.template)
 

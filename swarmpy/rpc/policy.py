@@ -66,6 +66,7 @@ class Audit(enum.Enum):
     CHANGES = enum.auto()  # the rows that the call changes in the store, if any
     CALL = enum.auto()  # the call itself, before it runs
     FIRST_CALL = enum.auto()  # like CALL, but identical calls soon after the first get no record of their own
+    OUTCOME = enum.auto()  # the call and its result, once it has ended; a user's call also before it runs
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,7 +99,7 @@ def _on_node(role: Role, action: str, audit: Audit = Audit.CALL) -> Policy:
     return Policy(Runs.NODE, role, action, nodes=Nodes.NONE, audit=audit)
 
 
-_CHANGE_NODE: Final = _on_node(Role.ADMIN, "use a node's containers, images, volumes or local networks")
+_CHANGE_NODE: Final = _on_node(Role.ADMIN, "use a node's containers, images, volumes or local networks", Audit.OUTCOME)
 _VIEW_NODE: Final = replace(_CHANGE_NODE, audit=Audit.CHANGES)
 _UPGRADE_NODE: Final = _on_node(Role.ADMIN, "upgrade the cluster", Audit.FIRST_CALL)
 _TRANSFER_ON_NODE: Final = _on_node(Role.ADMIN, "move, export or import volumes")
@@ -186,7 +187,8 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "RunBackups": Policy(Runs.LEADER, Role.OPERATOR, "run backups"),
         "ListTargets": Policy(Runs.READ, Role.ADMIN, "manage backup targets"),
         "AddTarget UpdateTarget RemoveTarget": Policy(Runs.LEADER, Role.ADMIN, "manage backup targets"),
-        "AcceptVolume DeleteBackups": Policy(Runs.LEADER, Role.ADMIN, "give up backups"),
+        "AcceptVolume": Policy(Runs.LEADER, Role.ADMIN, "give up backups"),
+        "DeleteBackups": Policy(Runs.LEADER, Role.ADMIN, "give up backups", audit=Audit.OUTCOME),  # may change no row
     },
     "Restores": {
         "PlanRestore RestoreVolumes FindLostData AdoptData": Policy(Runs.LEADER, Role.ADMIN, "restore volumes"),
@@ -218,7 +220,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Ping": {"PingNodes": Policy(Runs.READ, Role.OPERATOR, "test the network between nodes")},
     "Logs": {
         "SearchLogs QuoteLogs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),
-        "PurgeLogs": Policy(Runs.LEADER, Role.ADMIN, "purge logs", audit=Audit.CALL),
+        "PurgeLogs": Policy(Runs.LEADER, Role.ADMIN, "purge logs", audit=Audit.OUTCOME),
     },
     "Audit": {"ReadAudit": Policy(Runs.READ, Role.ADMIN, "read the audit log", nodes=Nodes.NONE)},
     "EventHistory": {
@@ -235,14 +237,15 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "CopyIn CopyOut": _on_node(Role.DEPLOYER, "copy files to or from tasks"),
         "List Stats Events Top Diff Logs": _VIEW_NODE,
         "Create Start Stop Restart Kill Pause Unpause Rename Update Remove": _CHANGE_NODE,
-        "Connect Disconnect Wait Attach Commit": _CHANGE_NODE,
+        "Connect Disconnect Commit": _CHANGE_NODE,
+        "Wait Attach": replace(_CHANGE_NODE, audit=Audit.CALL),
     },
     "Images": {"List Get": _VIEW_NODE, "Pull Push Tag Remove Prune Load Save Login Resolve Tags Search": _CHANGE_NODE},
     "Volumes": {
         "List Get": _VIEW_NODE,
         "Create Remove Prune": _CHANGE_NODE,
         "ListOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.CHANGES),
-        "RemoveOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.FIRST_CALL),  # retried while in use
+        "RemoveOfStack": _on_node(Role.DEPLOYER, "remove a stack's volumes", Audit.OUTCOME),
     },
     "NodeBackups": {  # the leader calls all of these but FetchState, which nodes refuse when a manager relays it
         "SaveVolumes VerifyBackup RestoreFiles LoadDump FetchState": replace(

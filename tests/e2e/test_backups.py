@@ -134,6 +134,12 @@ async def test_files_and_dumps_are_backed_up_and_restored(tmp_path):
         assert "backup: completed" in (await run(node, "events", "--since", "1", "--until", "0s")).out
         audit = (await run(node, "audit")).out
         assert re.search(r"Backups\.RunBackups .*shop_db.*Restores\.RestoreVolumes .*copy_b", audit, re.DOTALL)
+        assert re.search(r"RestoreVolumes .*copy_b.*from backup \w+ of shop_b in ", audit)
+        assert "Volumes.Remove" not in audit
+        await run(node, "volume", "rm", "--node", node.name, "copy_b", "shop_a", check=False)
+        audit = (await run(node, "audit")).out
+        assert f"Volumes.Remove volume copy_b; node {node.name}: ok" in audit
+        assert re.findall(r"Volumes.Remove volume shop_a.*: (\w+)", audit) == ["failed_precondition"]
 
 
 UPDATED_STACK = """

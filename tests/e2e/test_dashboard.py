@@ -221,7 +221,7 @@ async def test_logs_recover_when_a_node_returns(site, page):
     away.power_off()
     await page.reload()
     await expect(page.locator("#log-notices")).to_contain_text(f"node {away.name}")
-    await away.restart()
+    away.start()
     await expect(page.locator("#log")).to_contain_text("hello")
     await expect(page.locator("#log-notices")).to_be_empty()
     await site.client.services.remove("away")

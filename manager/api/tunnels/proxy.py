@@ -10,16 +10,18 @@ from typing import Any, Final
 import grpc
 
 from swarmpy.errors import invalid
-from swarmpy.manager.access.audit.trail import AuditTrail
+from swarmpy.manager.access.audit.trail import AuditedCall, AuditTrail
 from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.api.tunnels.audited_calls import audit_detail, audit_targets, is_stat, pruned_targets, subject_of
 from swarmpy.manager.api.tunnels.image_calls import WRITE_BLOB, authorize_blob_write
 from swarmpy.manager.api.tunnels.opener import TunnelCall, TunnelOpener
-from swarmpy.manager.api.tunnels.task_calls import audit_detail, audit_targets, authorize_task_call
-from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call, volume_targets
+from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
+from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authorize_stack_volume_call
 from swarmpy.manager.store.store import Store
+from swarmpy.model.access.audit import AuditTarget
 from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.policy import PACKAGE, Audit, policy_of
-from swarmpy.rpc.status import NODE_KEY
+from swarmpy.rpc.status import AUTOMATIC_KEY, NODE_KEY
 from swarmpy.util.aio.cancellation import race, run_to_completion
 
 _GREETING_SERVICE: Final = f"{PACKAGE}TaskAccess/"
@@ -43,16 +45,27 @@ class NodeCallProxy(grpc.GenericRpcHandler):
 
     def service(self, details: grpc.HandlerCallDetails) -> grpc.RpcMethodHandler[Any, Any] | None:
         """Return a handler if the call names a node. On the wire, every kind of call is a bidirectional stream."""
-        ref = dict(details.invocation_metadata or ()).get(NODE_KEY)
-        if not isinstance(ref, bytes):
+        metadata = dict(details.invocation_metadata or ())
+        if not isinstance(ref := metadata.get(NODE_KEY), bytes):
             return None
-        return grpc.stream_stream_rpc_method_handler(partial(self._serve, ref.decode(errors="replace"), details.method))
+        serve = partial(self._serve, ref.decode(errors="replace"), details.method, AUTOMATIC_KEY in metadata)
+        return grpc.stream_stream_rpc_method_handler(serve)
 
-    async def _serve(self, ref: str, method: str, requests: AsyncIterator[bytes], context: Any) -> None:
+    async def _serve(
+        self, ref: str, method: str, is_automatic: bool, requests: AsyncIterator[bytes], context: Any
+    ) -> None:
+        caller = current_caller()
+        is_audited = policy_of(method).audit is not Audit.CHANGES and not (is_automatic and not caller.token_id)
+        async with AuditedCall(self._audit, caller) as audited:
+            await self._relay(ref, method, requests, context, audited if is_audited else None)
+
+    async def _relay(
+        self, ref: str, method: str, requests: AsyncIterator[bytes], context: Any, audited: AuditedCall | None
+    ) -> None:
         if current_caller().token_id or method == WRITE_BLOB:
             await self._read_barrier()  # the token may have just been revoked, or the task or upload just been created
         node = await self._opener.find_node(ref)
-        requests = self._authorized(method, node, requests)
+        requests = self._authorized(method, node, requests, audited)
         if not current_caller().is_admin and not method.startswith(_GREETING_SERVICE):
             # Authorize the first request before connecting, so that a denied call never reaches the node.
             requests = await _started(requests)
@@ -60,9 +73,12 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             # Revoking the caller's token cancels this call. If that interrupted the sending of the headers, gRPC would
             # send them again with the final status, and the client would never get the status.
             await run_to_completion(context.send_initial_metadata(()))
-            await race(_relay_responses(call, context), _relay_requests(call, requests), call.raise_when_lost())
+            responses = _relay_responses(call, context, method, audited)
+            await race(responses, _relay_requests(call, requests), call.raise_when_lost())
 
-    async def _authorized(self, method: str, node: Node, requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+    async def _authorized(
+        self, method: str, node: Node, requests: AsyncIterator[bytes], audited: AuditedCall | None
+    ) -> AsyncIterator[bytes]:
         """Yield a call's requests. For a non-admin, the first request must name a task or stack of that caller."""
         caller, first = current_caller(), await anext(requests, None)
         if first is None:
@@ -73,9 +89,9 @@ class NodeCallProxy(grpc.GenericRpcHandler):
             first = authorize_stack_volume_call(self._store.view(), method, first, node)
         elif not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
-        if policy_of(method).audit is not Audit.CHANGES:
-            targets = [*volume_targets(method, first), *audit_targets(self._store.view(), method, first, node)]
-            await self._audit.record_access(caller, targets, audit_detail(method, first))
+        if audited is not None and not is_stat(subject := subject_of(method, first)):
+            targets = [*audit_targets(self._store.view(), method, subject), AuditTarget("node", node.name)]
+            await audited.start(targets, audit_detail(subject))
         yield first
         async for data in requests:
             yield data
@@ -95,8 +111,10 @@ async def _started(requests: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
     return replay()
 
 
-async def _relay_responses(call: TunnelCall, context: Any) -> None:
+async def _relay_responses(call: TunnelCall, context: Any, method: str, audited: AuditedCall | None) -> None:
     while (data := await call.read()) is not None:
+        if audited is not None:
+            audited.removed += pruned_targets(method, data)
         await context.write(data)
 
 

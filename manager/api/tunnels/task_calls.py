@@ -2,22 +2,18 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Mapping
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError
 
 from swarmpy.api.v1 import containers_pb2, task_access_pb2
-from swarmpy.errors import SwarmError, invalid, not_found
+from swarmpy.errors import invalid, not_found
 from swarmpy.manager.access.admission import check_exec
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.resolve import find_task
-from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.access.audit import AuditTarget
 from swarmpy.model.access.users import Role
-from swarmpy.model.cluster.node import Node
 from swarmpy.model.workload.task import Task
 from swarmpy.rpc.policy import PACKAGE
 
@@ -54,40 +50,6 @@ def authorize_task_call(view: StoreView, method: str, data: bytes, node_id: str)
     check_exec(view, current_caller(), task)
     setattr(target, field, task.id)
     return task, request.SerializeToString()
-
-
-def audit_targets(view: StoreView, method: str, data: bytes, node: Node) -> list[AuditTarget]:
-    """Return the node of a call and, if its first request names a task, that task and its service."""
-    on_node = AuditTarget("node", node.name)
-    if method not in _TARGETS:
-        return [on_node]
-    try:
-        _, target, field = _decode(method, data)
-    except SwarmError:
-        return [on_node]  # the node rejects the request
-    ref = getattr(target, field)
-    task = view.get(TASKS, ref)
-    service = None if task is None else view.get(SERVICES, task.service_id)
-    if service is None:
-        return [AuditTarget("container", ref), on_node]
-    stack = service.stack
-    return [AuditTarget("service", service.name, stack), AuditTarget("task", ref, stack), on_node]
-
-
-def audit_detail(method: str, data: bytes) -> str:
-    """Return what a call to a task is for: its program, path or port. Arguments are left out, as they may be secret."""
-    try:
-        target = _decode(method, data)[1] if method in _TARGETS else None
-    except SwarmError:
-        return ""  # the node rejects the request
-    match target:
-        case containers_pb2.ExecBegin(command=command) if command and command[0].strip():
-            return f"program {command[0].split()[0]}"
-        case containers_pb2.CopyInBegin(path=path) | containers_pb2.CopyOutRequest(path=path):
-            return f"path {posixpath.normpath(path)}"
-        case task_access_pb2.DialTarget(port=port):
-            return f"port {port}"
-    return ""
 
 
 def _decode(method: str, data: bytes) -> tuple[Any, Any, str]:

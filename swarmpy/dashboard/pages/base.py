@@ -68,10 +68,12 @@ class PaginatedList(Generic[T]):
 class PageContext:
     """The input of a page function: the URL's parameters, and read access to the cluster's state."""
 
-    def __init__(self, state: ClusterState, url: URL) -> None:
+    def __init__(self, state: ClusterState, url: URL, *, is_live: bool = False) -> None:
         self._state = state
         self._queries: list[CachedQueryResult[Any]] = []
         self.url = url
+        self.is_live = is_live
+        """Whether the page is sent over the WebSocket. Only then may it have environment values."""
         self.mirror = state.mirror
         self.now = state.clock.now()
         self.text = self.parameter("q").strip()

@@ -213,7 +213,7 @@ def service_detail(view: PageContext, ref: str) -> Page:
         "updated": sum(task.is_endpoint and task.spec_version == service.spec_version for task in tasks),
         "rollback": previous and spec_changes(service.spec, keep_restrictions(service.spec, previous)),
         "addresses": _addresses(view, service),
-        "may_edit": view.may("deployer", service.stack),
+        "may_edit": view.is_live and view.may("deployer", service.stack),
         "tabs": tabs,
         "tab": tab,
         "selected": selected,

@@ -7,6 +7,10 @@ from swarmpy.model.base import Model
 MAX_LOG_BYTES: Final = 16 * 1024 * 1024
 OK: Final = "ok"
 """The result of a call that succeeded or, for a stream, was allowed to start."""
+STARTED: Final = "started"
+"""The result in the record that precedes a call whose outcome gets a record of its own."""
+INTERRUPTED: Final = "interrupted"
+"""The result of a call whose client left before it ended. The call may have had its effect."""
 
 
 class AuditTarget(Model, frozen=True):
@@ -26,9 +30,9 @@ class AuditTarget(Model, frozen=True):
 class AuditRecord(Model, frozen=True):
     """One call. `id` is its sequence number in decimal; the numbers start at 1 and have no gaps.
 
-    `source` is the client's address, or empty on a manager's socket. `result` is `OK` or an error code in lower case.
-    `detail` is one of: why the call was denied; the program, path or port of a call to a task; or what was left out of
-    the record.
+    `source` is the client's address, or empty on a manager's socket. `result` is `OK`, `STARTED`, `INTERRUPTED` or
+    an error code in lower case. `detail` is one of: why the call was denied; the program, path or port of a call to a
+    task; the source of restored data; or what was left out of the record.
     """
 
     id: str = ""

@@ -1,30 +1,37 @@
 """The audit log: its size limit, what its records contain, and which calls get one."""
 
 import asyncio
+import dataclasses
+from contextlib import suppress
 from types import SimpleNamespace
 
 import msgspec
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.api.v1 import audit_pb2, containers_pb2, task_access_pb2
+from swarmpy.api.v1 import audit_pb2, containers_pb2, images_pb2, restores_pb2, task_access_pb2, volumes_pb2
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.client.audit import Audit
 from swarmpy.client.call import Caller
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.audit import log, trail
-from swarmpy.manager.access.audit.records import changed_keys
+from swarmpy.manager.access.audit.records import changed_keys, request_targets
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.api.audit import AuditServicer
-from swarmpy.manager.api.tunnels.task_calls import audit_detail
-from swarmpy.manager.store.tables import AUDIT_RECORDS, NODES, SERVICES, TOKENS, USERS
+from swarmpy.manager.api.tunnels.audited_calls import audit_detail, audit_targets, is_stat, pruned_targets, subject_of
+from swarmpy.manager.store.tables import AUDIT_RECORDS, NODES, SERVICES, STACK_DEPLOYS, TOKENS, USERS, VOLUME_TRANSFERS
 from swarmpy.model.access.audit import AuditRecord, AuditTarget
 from swarmpy.model.access.users import Grant, Role, Token, User
 from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
+from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, ServiceSpec, TaskSpec
+from swarmpy.model.storage.backup import BackupPoint, RestoredBackup
+from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest
 from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.rpc.policy import PACKAGE, POLICIES, Runs
 from tests.support.clock import FakeClock, settle
 from tests.support.store import running_store
 
@@ -179,7 +186,111 @@ async def test_connections_of_a_forwarded_port_get_one_record_a_minute(audited):
     ],
 )
 def test_a_call_to_a_task_is_recorded_with_its_program_path_or_port(method, first, detail):
-    assert audit_detail(f"/swarmpy.api.v1.{method}", first.SerializeToString()) == detail
+    assert audit_detail(subject_of(PACKAGE + method, first.SerializeToString())) == detail
+
+
+@pytest.mark.parametrize(
+    ("method", "first", "named"),
+    [
+        ("Volumes/Remove", volumes_pb2.RemoveVolumeRequest(name="db"), ["volume db"]),
+        ("Volumes/Prune", volumes_pb2.PruneVolumesRequest(), []),
+        ("Containers/Rename", containers_pb2.RenameContainerRequest(ref="old", name="new"), ["container old"]),
+        ("Containers/Attach", containers_pb2.StreamRequest(attach={"ref": "job"}), ["container job"]),
+        ("Images/Remove", images_pb2.RemoveImageRequest(image="app:1"), ["image app:1"]),
+        ("Images/Save", images_pb2.SaveImagesRequest(images=["a", "b"]), ["image a", "image b"]),
+    ],
+)
+async def test_a_call_to_a_node_names_its_object(audited, method, first, named):
+    subject = subject_of(PACKAGE + method, first.SerializeToString())
+    targets = audit_targets(audited.store.view(), PACKAGE + method, subject)
+    assert [f"{target.kind} {target.name}" for target in targets] == named
+
+
+async def test_an_empty_or_malformed_request_to_a_node_names_nothing(audited):
+    for method in (method for method, policy in POLICIES.items() if policy.runs is Runs.NODE):
+        for data in (b"", b"\xff"):
+            assert audit_targets(audited.store.view(), method, subject_of(method, data)) == []
+
+
+def test_the_check_before_an_upload_is_no_download():
+    assert is_stat(containers_pb2.CopyOutRequest(path="/etc", stat_only=True))
+    assert not is_stat(containers_pb2.CopyOutRequest(path="/etc"))
+
+
+@pytest.mark.parametrize(
+    ("method", "token", "error", "results"),
+    [
+        ("Volumes/Remove", "", None, ["ok"]),
+        ("Volumes/Remove", "", SwarmError(Code.FAILED_PRECONDITION, "in use"), ["failed_precondition"]),
+        ("Volumes/Remove", "t1", None, ["started", "ok"]),
+        ("Volumes/Remove", "t1", asyncio.CancelledError(), ["started", "interrupted"]),
+        ("TaskAccess/Exec", "t1", asyncio.CancelledError(), ["ok"]),
+        ("TaskAccess/Exec", "", SwarmError(Code.NOT_FOUND, "no such task"), ["ok", "not_found"]),
+    ],
+)
+async def test_a_call_outside_the_store_is_recorded_with_its_result(audited, method, token, error, results):
+    await audited.start()
+    with suppress(SwarmError, asyncio.CancelledError):
+        async with trail.AuditedCall(audited.trail, Principal("ada", (), token, method=PACKAGE + method)) as call:
+            await call.start([AuditTarget("volume", "db")], "")
+            if error:
+                raise error
+    assert [record.result for record in audited.records[1:]] == results
+
+
+async def test_a_prune_names_what_it_removed(audited):
+    await audited.start()
+    method, names = f"{PACKAGE}Volumes/Prune", [f"v{number}" for number in range(trail.MAX_NAMED_REMOVALS + 5)]
+    async with trail.AuditedCall(audited.trail, Principal("local", (), method=method)) as call:
+        await call.start([AuditTarget("node", "one")], "")
+        call.removed += pruned_targets(method, volumes_pb2.PruneVolumesResponse(names=names).SerializeToString())
+    assert [target.name for record in audited.records[1:] for target in record.targets[1:]] == names[:-5]
+    assert audited.records[-1].detail == "(5 more objects)"
+
+
+async def test_a_restore_names_its_source(audited):
+    await audited.start()
+    backups = (RestoredBackup("db", "target", BackupPoint("0123456789", created_at=60.0)),)
+    restore = VolumeTransfer("r", kind=TransferKind.RESTORE, volumes=("copy",), node_name="one", backups=backups)
+    await audited.api.update(lambda tx: tx.create(VOLUME_TRANSFERS, restore))
+    assert audited.records[-1].targets[0].name == "copy"
+    assert audited.records[-1].detail == "from backup 01234567 of db, made 1970-01-01T00:01:00Z; to node one"
+    request = restores_pb2.RestoreVolumesRequest(volumes=["a", "b"])
+    assert [target.name for target in request_targets(audited.store.view(), request)] == ["a", "b"]
+
+
+async def test_a_row_that_makes_room_for_a_new_one_is_no_removal(audited):
+    await audited.start()
+    await audited.api.update(lambda tx: (tx.delete(TOKENS, "t1"), tx.create(TOKENS, Token(id="t2", name="laptop")))[1])
+    assert audited.records[-1].targets == (AuditTarget("token", "laptop", action="create"),)
+
+
+async def test_a_copy_of_the_clusters_defaults_is_no_update(audited):
+    await audited.start()
+    old = await audited.store.update(lambda tx: tx.create(SERVICES, service()))
+    await audited.api.update(lambda tx: tx.update(SERVICES, replace(old, has_safe_defaults=True)))
+    assert len(audited.records) == 1
+
+
+async def test_a_canceled_deploy_is_recorded_and_its_undo_is_no_rollback_by_its_author(audited):
+    await audited.start()
+    web = await audited.store.update(lambda tx: tx.create(SERVICES, service(image="new")))
+    deploy = await audited.store.update(lambda tx: tx.create(STACK_DEPLOYS, StackDeploy("d", "shop", 3)))
+    run = DeployRun(phase=DeployPhase.UNDOING)
+    with acting_as(dataclasses.replace(ADA, method=f"{PACKAGE}Operations/CancelOperation")):
+        deploy = await audited.api.update(lambda tx: tx.update(STACK_DEPLOYS, replace(deploy, run=run)))
+
+    def undo(tx):
+        tx.update(SERVICES, replace(web, spec=service(image="old").spec))
+        events = (DeployEvent(DeployEventKind.ROLLED_BACK, web.name),)
+        tx.update(STACK_DEPLOYS, replace(deploy, run=replace(run, events=events)))
+
+    with acting_as(dataclasses.replace(ADA, method=f"{PACKAGE}Control/RollbackStack")):
+        await audited.api.update(undo)
+    assert [(record.call, record.targets[0].name) for record in audited.records[1:]] == [
+        ("Operations.CancelOperation", "shop/3"),
+        ("Deploys.AutomaticUndo", "shop_web"),
+    ]
 
 
 async def test_sign_ins_are_recorded_but_cannot_fill_the_log(audited):

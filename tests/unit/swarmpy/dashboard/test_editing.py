@@ -161,11 +161,14 @@ async def test_scaling_asks_first_if_it_has_warnings():
     assert scaled == [2]
 
 
-async def test_environment_values_are_shown_on_request():
-    async with dashboard(editable_client()[0]) as (http, _, _):
-        for query in ("", "&values=shown"):
-            async with http.get(f"/services/s1?tab=environment{query}") as response:
-                assert ("<dd>hunter2</dd>" in await response.text()) == bool(query)
+async def test_environment_values_are_sent_only_over_the_websocket():
+    path = "/services/s1?tab=environment&values=shown"
+    async with dashboard(editable_client()[0]) as (http, origin, _):
+        async with http.get(path) as response:
+            assert "hunter2" not in await response.text()
+        async with http.ws_connect("/live", origin=origin) as socket:
+            await socket.send_str(path)
+            assert "<dd>hunter2</dd>" in (await socket.receive_json())["html"]
 
 
 async def test_token_of_a_deployer_may_use_managers_if_there_are_no_workers():
