@@ -16,7 +16,7 @@ class _ManagerClient(Client):
     """A client whose calls to nodes the audit log does not take for those of the local admin."""
 
     def on_node(self, ref: str) -> NodeClient:
-        return NodeClient(ref, self._transport, self._call, (AUTOMATIC_KEY, "1"))
+        return NodeClient(ref, self._transport, self._call, (AUTOMATIC_KEY, b"1"))
 
 
 @asynccontextmanager

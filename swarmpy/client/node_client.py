@@ -37,7 +37,7 @@ class NodeClient:
     The node allows only some calls (SECURITY.md lists them) and refuses the others with PERMISSION_DENIED.
     """
 
-    def __init__(self, ref: str, transport: ClientTransport, call: Caller, *metadata: tuple[str, bytes | str]) -> None:
+    def __init__(self, ref: str, transport: ClientTransport, call: Caller, *metadata: tuple[str, bytes]) -> None:
         encoded = ref.encode(errors="replace")
         if not 0 < len(encoded) <= MAX_REF_BYTES:
             raise invalid(f"a node's name or id must have 1 to {MAX_REF_BYTES} bytes: see `swarmpy node ls`")
