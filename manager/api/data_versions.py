@@ -28,6 +28,7 @@ from swarmpy.manager.api.routes import check_new_secret_data
 from swarmpy.manager.api.secret_variables import check_new_variable_data
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
+from swarmpy.manager.policy.restored_policy import read_payload
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import PAYLOADS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
@@ -50,6 +51,7 @@ class ConfigOrSecretUpdateResult(Generic[T]):
     row: T
     service_ids: tuple[str, ...] = ()
     warnings: tuple[str, ...] = ()
+    equal_payloads: tuple[str, ...] = ()
 
 
 class ConfigOrSecretUpdater(Generic[T]):
@@ -87,10 +89,7 @@ class ConfigOrSecretUpdater(Generic[T]):
         view, noun = self._store.view(), self._table.noun
         row = find_named(view, self._table, ref)
         if options.digest:
-            is_changed = not compare_digest(sha256(read_plaintext(view, row)).digest(), options.digest)
-            return ConfigOrSecretUpdateResult(
-                without_data(msgspec.structs.replace(row, number=row.number + is_changed))
-            )
+            return _compare(unfiltered(view), row, options.digest)
         if options.labels_only:
             if spec.data and not compare_digest(read_plaintext(view, row), spec.data):
                 raise invalid(f"only updates to Labels are allowed: the data of {noun} {row.name} differs")
@@ -171,6 +170,18 @@ class ConfigOrSecretUpdater(Generic[T]):
                     raise
                 warnings.append(f"service {service.name} keeps its current version: {error.message}")
         return ConfigOrSecretUpdateResult(without_data(row), tuple(updated_ids), tuple(warnings))
+
+
+def _compare(view: StoreView, row: T, digest: bytes) -> ConfigOrSecretUpdateResult[T]:
+    """Return the result of a dry run with data that has this SHA-256 digest."""
+
+    def matches(data: bytes | None) -> bool:
+        return data is not None and compare_digest(sha256(data).digest(), digest)
+
+    earlier = (payload.id for payload in view.all(PAYLOADS) if payload.id.startswith(f"{row.id}."))
+    equal = tuple(payload for payload in earlier if matches(read_payload(view, payload)))
+    number = row.number + (not matches(read_plaintext(view, row)))
+    return ConfigOrSecretUpdateResult(without_data(msgspec.structs.replace(row, number=number)), equal_payloads=equal)
 
 
 def has_same_data(view: StoreView, row: Config | Secret, spec: ConfigSpec | SecretSpec) -> bool:

@@ -14,19 +14,21 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
 from swarmpy.manager.api.preconditions import checked_request_id
+from swarmpy.manager.api.route_limits import check_deploy_routes
+from swarmpy.manager.deploys.interruptions import AWAITS_CLIENT
 from swarmpy.manager.deploys.ordering import REMOVED_MESSAGE, begin_deploy, end_deploy, find_deploy, is_stack_empty
 from swarmpy.manager.deploys.results import with_result
 from swarmpy.manager.deploys.staging import commit_deploy, stage_services
-from swarmpy.manager.deploys.steps import with_run
+from swarmpy.manager.deploys.steps import DeployState, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, STACK_DEPLOYS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import next_or_deadline
 from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.deploy_limits import MAX_NAMES_LENGTH, check_deploy_names, check_deploy_size
 from swarmpy.model.deploys.deploy_run import (
     MAX_SERVICES_PER_CALL,
-    MAX_STAGED_SERVICES,
     DeployEventKind,
     DeployRun,
     DesiredService,
@@ -42,8 +44,6 @@ from swarmpy.util.ids import RandomBytes, new_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
-MAX_NAMES_LENGTH: Final = 100_000
-"""The limit on the names of a deploy's stack, services, secrets and configs, in total."""
 MAX_COMMIT_TEXT_LENGTH: Final = 100
 MAX_WAIT_S: Final = 2.0
 """The longest time that `WaitDeploy` waits for a deploy's row to change. It must return without a change too, because a
@@ -68,17 +68,13 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         # Checked first, because later errors may reveal the stack's deploys.
         if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
             raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
-        names = (request.stack, *request.services, *request.data)
-        if not all(names) or sum(map(len, names)) > MAX_NAMES_LENGTH:
-            raise invalid(
-                "the stack, service and data names in a deploy must not be empty, and must not exceed "
-                f"{MAX_NAMES_LENGTH:,} characters in total"
-            )
-        if request.is_staged and len(request.services) > MAX_STAGED_SERVICES:
-            raise invalid(
-                f"stack {request.stack} has {len(request.services)} services, and one deploy takes "
-                f"{MAX_STAGED_SERVICES} at most: split the stack, or name the services to deploy"
-            )
+        check_deploy_names(request.stack, request.services, request.data)
+        if request.is_staged:
+            check_deploy_size(request.stack, len(request.services))
+        # COMPAT(0.10.0): the client of 0.8.0 sends no heartbeats.
+        run = DeployRun(
+            token_id=caller.token_id, address=caller.source, waits_for=AWAITS_CLIENT if request.sends_heartbeats else ""
+        )
         now_s = self._clock.now()
         deploy = StackDeploy(
             id=new_id(self._random_bytes),
@@ -94,7 +90,7 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             created_at=now_s,
             updated_at=now_s,
             # COMPAT(0.10.0): `deploys.begin` in the client of 0.8.0 starts a deploy that is not staged.
-            run=DeployRun(token_id=caller.token_id, address=caller.source) if request.is_staged else None,
+            run=run if request.is_staged else None,
         )
 
         def change(tx: Transaction) -> StackDeploy:
@@ -137,7 +133,10 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         def change(tx: Transaction) -> StackDeploy:
             deploy = find_deploy(tx, caller, request.id)
             settings = {"skips_backup": request.skip_backup, "allows_regressions": request.allow_regressions}
-            return commit_deploy(tx, deploy, caller, unused, self._clock.now(), prune=request.prune, **settings)
+            deploy = commit_deploy(tx, deploy, caller, unused, self._clock.now(), prune=request.prune, **settings)
+            state = DeployState(unfiltered(tx), deploy, self._clock.now())
+            check_deploy_routes(state.view, deploy.stack, [state.desired(entry.name).spec for entry in deploy.services])
+            return deploy
 
         response = pb.CommitDeployResponse()
         fill(response.deploy, shown_deploy(await self._store.update(change, request_id=checked_request_id(request))))

@@ -13,6 +13,7 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
+from swarmpy.manager.api.route_limits import check_deploy_routes
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, VOLUME_TRANSFERS, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
@@ -20,6 +21,7 @@ from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.single_writers import overlap_notes, without_overlap
 from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.exceptions import NeededException
+from swarmpy.model.deploys.deploy_limits import check_deploy_size
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.secret import SecretSpec
@@ -49,6 +51,8 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     kind = request.WhichOneof("spec")
     if kind is None:
         raise invalid("there is no spec to check: send a service, network, secret or config spec")
+    if kind == "routes":
+        return _check_routes(view, request.routes)
     spec_type, table, validate = _SPECS[kind]
     spec, caller = from_proto(getattr(request, kind), spec_type), current_caller()
     if problems := validate(spec):
@@ -87,3 +91,11 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         for problem in islice(conflicts, MAX_REFUSALS):
             response.conflicts.add(path=problem.path, message=problem.message)
     return response
+
+
+def _check_routes(view: StoreView, request: pb.CheckSpecRequest.StackRoutes) -> pb.CheckSpecResponse:
+    if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
+        raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
+    check_deploy_size(request.stack, len(request.services))
+    check_deploy_routes(view, request.stack, (from_proto(spec, ServiceSpec) for spec in request.services))
+    return pb.CheckSpecResponse(user=caller.user)

@@ -15,6 +15,7 @@ from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.backups import plan as backup_plan
+from swarmpy.manager.deploys.interruptions import end_uncommitted
 from swarmpy.manager.deploys.results import finished
 from swarmpy.manager.deploys.steps import undoing
 from swarmpy.manager.mesh import requests as mesh_requests
@@ -111,9 +112,12 @@ def _cancel(tx: Transaction, operation: Operation, now: float) -> None:
             deploy = tx.get(STACK_DEPLOYS, operation.object_id)
             assert deploy is not None, "the operation is derived from it"
             message = f"{current_caller().user} canceled it"
-            # A deploy that restores volume data has changed nothing yet at this point, so it ends without an undo.
-            ended = finished(deploy, DeployResult.FAILED, message, now)
-            tx.update(STACK_DEPLOYS, undoing(deploy, message, now) if deploy.restore is None else ended)
+            if deploy.is_staging:
+                tx.update(STACK_DEPLOYS, end_uncommitted(tx, deploy, DeployResult.FAILED, message, now))
+            elif deploy.restore is not None:  # it has changed nothing yet at this point, so it ends without an undo
+                tx.update(STACK_DEPLOYS, finished(deploy, DeployResult.FAILED, message, now))
+            else:
+                tx.update(STACK_DEPLOYS, undoing(deploy, message, now))
         case OperationKind.BACKUP | OperationKind.TRIAL:
             work = BackupWork(operation.kind)
             for status in backup_plan.run_together(tx, operation.object_id, work):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import count
+from itertools import chain, count
 from typing import Any, Final
 
 import msgspec
@@ -15,12 +15,14 @@ from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, mark_undone
+from swarmpy.manager.api.missing_services import MissingServices
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
 from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths
-from swarmpy.manager.api.service_checks import service_warnings
+from swarmpy.manager.api.routes import route_conflicts
+from swarmpy.manager.api.service_checks import port_conflicts, service_warnings
 from swarmpy.manager.api.service_writes import restore_spec
 from swarmpy.manager.policy.history import (
     earlier_versions,
@@ -41,6 +43,7 @@ from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
@@ -145,7 +148,10 @@ def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s
         revision: the deploy that an earlier transaction started to undo; 0 for the latest.
     """
     records = _records_to_undo(tx, stack, revision)
-    sub_paths = dropped_sub_paths(_check_all(tx, records, force=force))
+    changes = _check_all(tx, records, force=force)
+    if not revision:  # check once, before the first change
+        _check_result(tx, stack, [before for _, before in changes])
+    sub_paths = dropped_sub_paths(changes)
     steps: list[StackRollbackStep] = []
     while records and len(steps) < MAX_SERVICES_PER_TRANSACTION and not tx.is_full:
         record, step = _undo_next(tx, records, sub_paths, now_s)
@@ -196,6 +202,18 @@ def _check_all(
     return specs
 
 
+def _check_result(view: StoreView, stack: str, earlier: Sequence[ServiceSpec]) -> None:
+    """Raise FAILED_PRECONDITION if the earlier specs need a removed service, or a port or route that is taken."""
+    MissingServices(view, stack, latest_deploy(view, stack)).check(earlier)
+    names = {spec.name for spec in earlier}
+    staying = [service for service in view.all(SERVICES) if service.name not in names]
+    foreign = [service for service in staying if service.stack != stack]  # the stack's own services give routes back
+    for spec in earlier:
+        routes = route_conflicts(spec, None, foreign) if spec.routes else ()
+        for problem in chain(port_conflicts(view, spec, staying), routes):
+            raise precondition(f"service {spec.name} cannot be restored: {problem.message}")
+
+
 def _undo_next(
     tx: Transaction, records: Sequence[DeployRecord], sub_paths: SubPaths, now_s: float
 ) -> tuple[DeployRecord, StackRollbackStep]:
@@ -240,6 +258,8 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
     if service is None:
         return "the deploy removed it; deploy the earlier Compose file to create it again"
     if record.change is DeployChange.CREATED:
+        if writable_mounts(service.effective_spec.task) or service.spec.routes:  # it may have replaced another service
+            return "the deploy created it, and a rollback removes nothing"
         return f"the deploy created it; remove it with `swarmpy service rm {record.name}`"
     if record.before is None:
         return "its earlier spec was too large to keep; use `swarmpy service rollback`"

@@ -9,9 +9,10 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.deploy_records import latest_deploy
 from swarmpy.manager.policy.route_handovers import last_given_up, start_handover
-from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, ROUTE_HANDOVERS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.deploys.history import DeployChange
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.workload.service import Service
@@ -33,7 +34,8 @@ def offer_routes(tx: Transaction, service: Service, spec: ServiceSpec | None, ot
 
 def specs_before_latest_deploy(view: StoreView, stack: str) -> list[ServiceSpec]:
     """Return the specs that a rollback of the stack has yet to restore."""
-    return [record.before for record in latest_deploy(view, stack) if record.before is not None]
+    records = (record for record in latest_deploy(view, stack) if record.change is DeployChange.UPDATED)
+    return [record.before for record in records if record.before is not None]
 
 
 def dropped_sub_paths(changes: Sequence[tuple[ServiceSpec | None, ServiceSpec | None]]) -> SubPaths:
@@ -53,6 +55,23 @@ def dropped_sub_paths(changes: Sequence[tuple[ServiceSpec | None, ServiceSpec | 
     return found
 
 
+def _sub_paths_of_others(view: StoreView, stack: str, restored: ServiceSpec) -> SubPaths:
+    """Return the `dropped_sub_paths` for the rollback of a single service, as if its stack were rolled back.
+
+    The other services may be rolled back later, or may have been already.
+    """
+    services = view.find(SERVICES, "stack", stack)
+    present = [(None, service.spec) for service in services]
+    found: dict[str, Sequence[RouteSpec]] = {}
+    for other in (service for service in services if service.name != restored.name):
+        record = view.get(DEPLOY_RECORDS, other.id)
+        if other.previous_spec is not None and other.previous_spec.routes != other.spec.routes:
+            found |= dropped_sub_paths([(other.previous_spec, restored), *present])
+        if record is not None and (record.before is not None or record.change is DeployChange.CREATED):
+            found |= dropped_sub_paths([(other.spec, record.before), (None, restored)])
+    return found
+
+
 def with_routes_taken_back(
     view: StoreView, present: ServiceSpec, restored: ServiceSpec, sub_paths: SubPaths | None = None
 ) -> ServiceSpec:
@@ -67,7 +86,8 @@ def with_routes_taken_back(
     routes = last_given_up(view.find(ROUTE_HANDOVERS, "stack", stack))
     routes |= {route.address: route for other in view.find(SERVICES, "stack", stack) for route in other.spec.routes}
     taken = [routes[address] for address in sorted(wanted & routes.keys())]
-    taken += (route for address in sorted(wanted) for route in (sub_paths or {}).get(address, ()))
+    sub_paths = {**_sub_paths_of_others(view, stack, restored), **(sub_paths or {})}
+    taken += (route for address in sorted(wanted) for route in sub_paths.get(address, ()))
     return replace(present, routes=(*present.routes, *taken))
 
 

@@ -7,21 +7,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
-from typing import Final
 
 from swarmpy.errors import Problem, invalid, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.dependents import format_names
+from swarmpy.manager.api.route_limits import limit_problems
 from swarmpy.manager.policy.routes import all_routes, find_auth_service, find_page
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.networking.route import RouteSpec
-from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES, ForwardAuthSpec
+from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.validate.route_options import page_problem
 from swarmpy.model.workload.route_claims import auth_port_problem
-
-MAX_BACKENDS: Final = 1024
-"""HAProxy has this many backends, of which each route and each auth service needs one."""
 
 
 def check_route_options(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None, *, in_deploy: bool) -> None:
@@ -51,7 +47,7 @@ def option_conflicts(
             problems.append(_auth_problem(view, spec, auth))
         yield from (Problem(f"routes[{number}]", f"route {route.address}: {text}") for text in problems if text)
     others = [route for service, route in all_routes(view) if service.name != spec.name]
-    yield from _limit_problems([*others, *stored], [*others, *spec.routes])
+    yield from limit_problems([*others, *stored], [*others, *spec.routes])
 
 
 def _page_problem(view: StoreView, name: str) -> str:
@@ -66,16 +62,6 @@ def _auth_problem(view: StoreView, spec: ServiceSpec, auth: ForwardAuthSpec) -> 
     if (service := find_auth_service(view, auth)) is None:
         return f"auth service {auth.service} not found: create it first, and name one of another stack as STACK_SERVICE"
     return auth_port_problem(service.spec, auth.port)
-
-
-def _limit_problems(before: list[RouteSpec], after: list[RouteSpec]) -> Iterator[Problem]:
-    if sum(route.compress for route in after) > max(MAX_COMPRESSED_ROUTES, sum(route.compress for route in before)):
-        yield Problem("routes", f"at most {MAX_COMPRESSED_ROUTES} routes of a swarm can compress: turn it off for some")
-    auth_ports = {(route.forward_auth.service, route.forward_auth.port) for route in after if route.forward_auth}
-    if auth_ports and len(after) >= len(before) and len(after) + len(auth_ports) > MAX_BACKENDS:
-        yield Problem(
-            "routes", f"a swarm can have at most {MAX_BACKENDS} routes and auth services together: remove some"
-        )
 
 
 def check_new_page_data(view: StoreView, name: str, data: bytes) -> None:

@@ -11,6 +11,7 @@ from swarmpy.errors import Code, Problem, SwarmError, invalid, not_found, precon
 from swarmpy.manager.access.visibility import may_see, unfiltered, visible
 from swarmpy.manager.api.acme_dns import dns_conflicts
 from swarmpy.manager.api.dependents import format_names
+from swarmpy.manager.api.route_limits import TOO_MANY_ROUTES
 from swarmpy.manager.certificates.rows import read_secret
 from swarmpy.manager.policy.proxy_protocol import node_addresses, unknown_addresses_problem
 from swarmpy.manager.policy.routes import all_routes
@@ -51,7 +52,7 @@ def check_routes(view: StoreView, spec: ServiceSpec, service_id: str, now_s: flo
     if not changed:
         return
     if (added := len(spec.routes) - len(before)) > 0 and added + sum(1 for _ in all_routes(view)) > MAX_ROUTES:
-        raise precondition(f"a swarm can have at most {MAX_ROUTES} routes: remove some, or use a wildcard host")
+        raise precondition(TOO_MANY_ROUTES)
     for problem in route_conflicts(spec, stored_spec, _others(view, service_id)):
         raise SwarmError(Code.ALREADY_EXISTS, problem.message)
     for route in changed:

@@ -378,7 +378,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             request.ref, request.version, spec, request.options, checked_request_id(request)
         )
         return pb.UpdateConfigResponse(
-            config=_config_to_proto(updated.row), service_ids=updated.service_ids, warnings=updated.warnings
+            config=_config_to_proto(updated.row),
+            service_ids=updated.service_ids,
+            warnings=updated.warnings,
+            equal_payloads=updated.equal_payloads,
         )
 
     async def RemoveConfig(self, request: pb.RemoveConfigRequest, context: Any) -> pb.RemoveConfigResponse:
@@ -403,7 +406,10 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             request.ref, request.version, spec, request.options, checked_request_id(request)
         )
         return pb.UpdateSecretResponse(
-            secret=_secret_to_proto(updated.row), service_ids=updated.service_ids, warnings=updated.warnings
+            secret=_secret_to_proto(updated.row),
+            service_ids=updated.service_ids,
+            warnings=updated.warnings,
+            equal_payloads=updated.equal_payloads,
         )
 
     async def RemoveSecret(self, request: pb.RemoveSecretRequest, context: Any) -> pb.RemoveSecretResponse:

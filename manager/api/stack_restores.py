@@ -10,6 +10,8 @@ from swarmpy.errors import not_found, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.api.dependents import format_names
+from swarmpy.manager.api.deploy_records import latest_deploy
+from swarmpy.manager.api.missing_services import MissingServices
 from swarmpy.manager.api.restorable import check_restorable
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.deploys.ordering import begin_deploy, supersede_running
@@ -187,6 +189,8 @@ class StackRestore:
                 check_restorable(self._view, self._earlier[service.name], f"service {service.name}")
                 if not self._is_from_update(service):
                     changed.append(service.name)
+        if records := latest_deploy(self._view, self._stack):
+            MissingServices(self._view, self._stack, records).check(list(self._earlier.values()))
         if changed and not force:
             raise precondition(
                 f"{format_names('service', changed)} changed after deploy {self._point.deploy_number}, which made the "

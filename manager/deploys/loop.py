@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable
+import math
+from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final, Protocol
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys import applying, restoring, undoing
+from swarmpy.manager.deploys.interruptions import end_uncommitted, staging_timeout_s
 from swarmpy.manager.deploys.ordering import is_stack_empty
 from swarmpy.manager.deploys.probes import SendRequest, find_statuses
 from swarmpy.manager.deploys.refusals import after_exception, after_refusal
@@ -59,6 +61,8 @@ class DeployController:
     def __init__(self, store: Store, clock: Clock, writes: DeployWrites, send: SendRequest) -> None:
         self._store, self._clock, self._writes, self._send = store, clock, writes, send
         self._probing: set[str] = set()
+        # By the id and the row version of each deploy that is not committed: the monotonic time at which it ends.
+        self._staging_deadlines: dict[tuple[str, int], float] = {}
         # Probes wait until this time, because nodes may have outdated endpoints right after an election.
         self._probes_from_s = clock.monotonic() + REPORT_WAIT_S
 
@@ -78,6 +82,7 @@ class DeployController:
             await self._store.update_each(handovers, end_finished_handover)
             view = self._store.view()
             unsettled = [row for row in view.all(STACK_DEPLOYS) if not row.ended_at or _has_no_stack(view, row)]
+            self._renew_staging_deadlines(unsettled)
             for deploy_id in [deploy.id for deploy in unsettled if not deploy.is_active]:
                 async with self._failing_only(deploy_id):
                     await self._store.update(partial(self._settle, deploy_id))
@@ -135,11 +140,22 @@ class DeployController:
         await self._clock.sleep(PROBE_INTERVAL_S)
         self._probing.discard(deploy.id)
 
+    def _renew_staging_deadlines(self, deploys: Sequence[StackDeploy]) -> None:
+        """Restart a deploy's timeout after each write by its client. A new leader grants the whole timeout again."""
+        now_s, known = self._clock.monotonic(), self._staging_deadlines
+        self._staging_deadlines = {
+            (deploy.id, deploy.version): known.get((deploy.id, deploy.version), now_s + staging_timeout_s(deploy))
+            for deploy in deploys
+            if deploy.is_staging
+        }
+
     def _settle(self, deploy_id: str, tx: Transaction) -> None:
         if (deploy := tx.get(STACK_DEPLOYS, deploy_id)) is None or deploy.is_active:
             return
         now_s = self._clock.now()
         judged = with_result(tx, deploy, now_s)
+        if self._clock.monotonic() >= self._staging_deadlines.get((deploy.id, deploy.version), math.inf):
+            judged = end_uncommitted(tx, judged, DeployResult.INTERRUPTED, "its command stopped responding", now_s)
         is_unread = deploy.ended_at and now_s < deploy.ended_at + KEEP_WITHOUT_STACK_S
         is_abandoned = deploy.ended_at or judged.result is DeployResult.INTERRUPTED
         if is_abandoned and not is_unread and is_stack_empty(tx, deploy.stack):

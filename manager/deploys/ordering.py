@@ -22,6 +22,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.deploys.adoptions import check_not_given_up, record_commit
+from swarmpy.manager.deploys.interruptions import end_uncommitted
 from swarmpy.manager.deploys.regressions import awaits_test
 from swarmpy.manager.deploys.results import find_service, finished, with_result
 from swarmpy.manager.deploys.steps import DeployState, undoing, with_run
@@ -122,7 +123,11 @@ def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed
     Raises:
         SwarmError: OUT_OF_SEQUENCE if the client reports success, but a deploy that started later has begun.
     """
-    if deploy.run is not None and not (deploy.is_staging and has_failed):
+    if deploy.is_staging:
+        result = DeployResult.FAILED if has_failed else DeployResult.INTERRUPTED
+        cause = "an error stopped it" if has_failed else "its command was stopped"
+        tx.update(STACK_DEPLOYS, end_uncommitted(tx, deploy, result, cause, now_s))
+    if deploy.run is not None:
         return  # only the leader ends a committed deploy
     if not has_failed:
         check_no_later(tx, deploy, ())

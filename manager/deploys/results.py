@@ -25,8 +25,6 @@ from swarmpy.model.workload.verdict import RECOVERY_WAIT_S, VerdictState
 
 SILENCE_S: Final = 60.0
 """A deploy's client is presumed gone if the deploy makes no progress for this long and waits for no service."""
-STAGING_TIMEOUT_S: Final = 600.0
-"""After this time without a write, a deploy that has not been committed is given up."""
 ABANDONED_S: Final = 86_400.0
 """When the client applies a deploy's changes itself, a failure becomes final after this long without a change."""
 MAX_URLS: Final = 10
@@ -95,9 +93,6 @@ def with_result(view: StoreView, deploy: StackDeploy, now_s: float) -> StackDepl
     if deploy.ended_at:
         return deploy
     if deploy.is_active or deploy.is_staging:
-        if deploy.is_staging and now_s >= deploy.updated_at + STAGING_TIMEOUT_S:
-            message = "the command ended before it had committed the deploy, so no service was changed"
-            deploy = finished(deploy, DeployResult.INTERRUPTED, message, now_s)
         return replace(deploy, urls=deploy_urls(view, deploy))
     found = [(entry, find_service(view, deploy.stack, entry.name)) for entry in deploy.services]
     verdicts = []

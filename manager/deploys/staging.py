@@ -14,10 +14,11 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.ordering import check_no_later, supersede_running
 from swarmpy.manager.deploys.steps import with_events, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
+from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.model.deploys.deploy_limits import check_deploy_size
 from swarmpy.model.deploys.deploy_run import (
-    MAX_STAGED_BYTES,
     DeployEventKind,
     DeployPhase,
     DeployRun,
@@ -28,6 +29,7 @@ from swarmpy.model.deploys.deploy_run import (
 )
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.model.storage.restore_point import SavedService
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import is_helper
 
@@ -54,11 +56,7 @@ def stage_services(
             raise invalid(f"service {spec.name} is staged twice: give each service of a deploy its own name")
         size_bytes += len(msgspec.msgpack.encode(desired))
         tx.create(STAGED_SERVICES, row)
-    if size_bytes > MAX_STAGED_BYTES:
-        raise invalid(
-            f"the services of stack {deploy.stack} exceed {MAX_STAGED_BYTES >> 20} MiB in total: move large "
-            "environment values and commands into configs, or split the stack"
-        )
+    check_deploy_size(deploy.stack, len(names), size_bytes)
     tx.update(STACK_DEPLOYS, replace(with_run(deploy, staged_bytes=size_bytes), updated_at=now_s))
 
 
@@ -95,8 +93,17 @@ def commit_deploy(
     digest = deploy_digest(services)
     supersede_running(tx, deploy, now_s)
     deploy = replace(deploy, services=tuple(entries[service.short] for service in deploy_order(services, existing)))
-    run = {"phase": DeployPhase.APPLYING, "digest": digest, "pruned": tuple(pruned), "unused": tuple(unused)}
+    run: dict[str, object] = {
+        "phase": DeployPhase.APPLYING,
+        "digest": digest,
+        "pruned": tuple(pruned),
+        "unused": tuple(unused),
+    }
     deploy = with_run(with_events(deploy, now_s), skips_backup=skips_backup, allows_regressions=allows_regressions)
+    if not awaits_finalization(tx):  # COMPAT(0.10.0)
+        run["dependencies"] = tuple(
+            SavedService(name, after=staged[name].after) for name in entries if staged[name].after
+        )
     return tx.update(STACK_DEPLOYS, with_run(deploy, **run))
 
 

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_service
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, ServiceResult, find_service, finished, judge_service
-from swarmpy.manager.policy.restored_policy import newest_payload
+from swarmpy.manager.policy.restored_policy import is_outdated, newest_payload
 from swarmpy.manager.policy.route_handovers import outgoing_routes
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -115,8 +115,8 @@ class DeployState:
 
         def newest(references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
             return tuple(
-                replace(reference, payload=newest_payload(self.view, reference) or reference.payload)
-                if reference.payload and not reference.archive_part
+                replace(reference, payload=newest_payload(self.view, reference))
+                if not reference.archive_part and is_outdated(self.view, reference)
                 else reference
                 for reference in references
             )

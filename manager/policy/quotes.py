@@ -109,15 +109,22 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
         if (data := read_secret(view, reference.payload)) is None:
             return None
         values.append(data.decode(errors="replace"))
-    capacity_bytes = _MAX_ARCHIVED_BYTES
-    for part, *others in archives(container).values() if not for_log_reader else ():
-        if (data := read_secret(view, part.payload)) is None:
+    if not for_log_reader:
+        if any(read_secret(view, part.payload) is None for part, *_ in archives(container).values()):
             return None
-        entries = [] if others else _small_archive(data, capacity_bytes)
-        capacity_bytes -= content_bytes(entries)
-        values += (entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data)
+        values += sent_texts(view, container)
     values += (password for text in _texts_with_passwords(view, container) for password in find_passwords(text))
     return ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
+
+
+def sent_texts(view: StoreView, container: ContainerSpec) -> Iterator[str]:
+    """Yield the text files that were uploaded for a container, up to `_MAX_ARCHIVED_BYTES` in all."""
+    capacity_bytes = _MAX_ARCHIVED_BYTES
+    for part, *others in archives(container).values():
+        data = None if others else read_secret(view, part.payload)
+        entries = [] if data is None else _small_archive(data, capacity_bytes)
+        capacity_bytes -= content_bytes(entries)
+        yield from (entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data)
 
 
 def _texts_with_passwords(view: StoreView, container: ContainerSpec) -> Iterator[str]:

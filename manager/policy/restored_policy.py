@@ -6,7 +6,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES
+from swarmpy.manager.policy.quotes import read_secret
+from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.restrictions import describe_undo, keep_restrictions
 from swarmpy.model.spec.payloads import file_references, split_payload_id
@@ -36,8 +37,7 @@ def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -
     """Yield warnings about restoring `earlier`: changes that affect clients, and outdated secrets or configs."""
     yield from describe_undo(present, earlier)
     for noun, reference in file_references(earlier.task.container):
-        is_outdated = newest_payload(view, reference) not in ("", reference.payload)
-        if is_outdated and not reference.archive_part:  # the old version may hold a revoked password
+        if not reference.archive_part and is_outdated(view, reference):  # the old version may hold a revoked password
             number = split_payload_id(reference.payload)[1]
             yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
 
@@ -47,6 +47,24 @@ def newest_payload(view: StoreView, reference: FileReference) -> str:
     object_id = split_payload_id(reference.payload)[0]
     row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
     return "" if row is None else row.payload
+
+
+def is_outdated(view: StoreView, reference: FileReference) -> bool:
+    """Return whether a secret or config has a later version than the referenced one, with different data."""
+    object_id = split_payload_id(reference.payload)[0]
+    row = view.get(SECRETS, object_id) or view.get(CONFIGS, object_id)
+    if row is None or row.payload == reference.payload:
+        return False
+    has_same_data = read_payload(view, reference.payload) == read_payload(view, row.payload)
+    return not has_same_data or reference.is_template != bool(row.spec.template_driver)
+
+
+def read_payload(view: StoreView, payload: str) -> bytes | None:
+    """Return the data of a version of a secret or config, or None if it is not stored."""
+    if (config := view.get(CONFIGS, split_payload_id(payload)[0])) is None:
+        return read_secret(view, payload)
+    former = view.get(PAYLOADS, payload)
+    return config.spec.data if config.payload == payload else None if former is None else former.data
 
 
 def keep_safeguards(before: ServiceSpec, failed: RolloutPolicy) -> tuple[ServiceSpec, str]:

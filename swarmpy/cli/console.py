@@ -66,7 +66,7 @@ class SessionConsole(Console):
         """Make SIGTERM cancel the block before it ends the process.
 
         CI systems cancel jobs with SIGTERM. The command must then stop the image builder and remove its temporary
-        files, which include build secrets.
+        files, which include build secrets, or end its deploy. It prints the same notes as after Ctrl-C.
         """
         import asyncio
 
@@ -85,6 +85,8 @@ class SessionConsole(Console):
         finally:
             loop.remove_signal_handler(signal.SIGTERM)
             if received.is_set():
+                for note in reversed(self._session.ending.interruption_notes):
+                    self._session.warn(note)
                 signal.raise_signal(signal.SIGTERM)
 
     def if_interrupted(self, note: str) -> contextlib.AbstractContextManager[None]:

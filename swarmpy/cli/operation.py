@@ -13,7 +13,7 @@ from swarmpy.cli.output.formats import list_options, show_list
 from swarmpy.cli.session import Session
 from swarmpy.cli.volume.transfers import follow_cancellation
 from swarmpy.docker_json.timestamps import format_ago
-from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.model.reports.operation import PREPARING, Operation, OperationKind
 from swarmpy.model.storage.volume_transfer import TransferKind
 
 if TYPE_CHECKING:
@@ -52,6 +52,8 @@ def cancel(session: Session, refs: Sequence[str]) -> int:
             await follow_cancellation(session, client, canceled.object_id)
         elif canceled.kind == OperationKind.UPGRADE:
             session.echo(f"Rolling back {canceled.label}: see `swarmpy swarm upgrade`.")
+        elif canceled.kind == OperationKind.DEPLOY and canceled.step == PREPARING:
+            session.echo(f"Canceled {canceled.label}: `swarmpy stack history {canceled.stack}` says what it changed.")
         elif canceled.kind == OperationKind.DEPLOY:
             session.echo(f"Rolling back {canceled.label}: see `swarmpy stack wait {canceled.stack}`.")
         elif canceled.kind == OperationKind.CONVERSION:

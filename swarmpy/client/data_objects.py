@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
@@ -95,15 +95,22 @@ class DataObjects(Generic[SpecT, RowT, UpdatedT]):
         Only a digest of `data` is sent. The call needs the permission to update the
         object.
         """
-        options = pb.DataUpdate(dry_run=True, digest=sha256(data).digest())
-        method, request = self._prepare("Update{}", request_id=self._call.request_id(), ref=row.id, options=options)
-        latest = self._row_in(await self._call(method, request, timeout_s))
+        latest = self._row_in(await self._compare(row.id, data, timeout_s))
         return row.payload if latest.number == row.number else ""
+
+    async def find_earlier_payloads(self, ref: str, data: bytes, *, timeout_s: float | None = None) -> Sequence[str]:
+        """Return the ids of the kept earlier data versions whose content equals `data`. See `find_payload`."""
+        return tuple((await self._compare(ref, data, timeout_s)).equal_payloads)
 
     async def remove(self, ref: str, *, timeout_s: float | None = None) -> str:
         """Remove an object and return its id."""
         method, request = self._prepare("Remove{}", request_id=self._call.request_id(), ref=ref)
         return str(getattr(await self._call(method, request, timeout_s), f"{self._noun}_id"))
+
+    async def _compare(self, ref: str, data: bytes, timeout_s: float | None) -> Any:
+        options = pb.DataUpdate(dry_run=True, digest=sha256(data).digest())
+        method, request = self._prepare("Update{}", request_id=self._call.request_id(), ref=ref, options=options)
+        return await self._call(method, request, timeout_s)
 
     def _prepare(self, pattern: str, **fields: object) -> tuple[Any, Any]:
         """Return an RPC method and its request. `pattern` is its name, with `{}` for `Config` or `Secret`."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from typing import TYPE_CHECKING, Final
@@ -11,17 +12,27 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import deploys_pb2 as pb
 from swarmpy.client.call import CURRENT_DEPLOY, Caller
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.deploys.deploy_report import describe_changes, describe_failure
-from swarmpy.model.deploys.deploy_run import MAX_SERVICES_PER_CALL, DeployPhase, DesiredService, StackObject
+from swarmpy.model.deploys.deploy_report import continuation_note, describe_changes, describe_failure
+from swarmpy.model.deploys.deploy_run import (
+    MAX_SERVICES_PER_CALL,
+    STAGING_TIMEOUT_S,
+    DeployPhase,
+    DesiredService,
+    StackObject,
+)
 from swarmpy.model.deploys.stack_deploy import DeployResult, DeployTicket, StackDeploy
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.workload.service import SourceRevision
 from swarmpy.rpc.convert import fill, from_proto, pack
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.deploys_pb2_grpc import DeploysAsyncStub  # exists only in the type stubs
 
 _BATCH_BYTES: Final = 1_000_000
+_HEARTBEAT_INTERVAL_S: Final = 5.0
+_ABANDON_TIMEOUT_S: Final = 5.0
+"""The timeout of the calls that end an interrupted deploy, for which the user waits after Ctrl-C."""
 _OUTAGE_S: Final = 120.0
 """How long to keep following a deploy while no manager responds, for example while a single manager restarts."""
 
@@ -60,9 +71,15 @@ class Deploys:
         """
         names = [service.spec.name for service in services]
         begun = await self.steps.begin(stack, await self.steps.ticket(), names, is_staged=True)
-        committed = await self.steps.commit(
-            begun, services, prune=prune, unused=unused, skip_backup=skip_backup, allow_regressions=allow_regressions
-        )
+        async with self.steps.staging(begun):
+            committed = await self.steps.commit(
+                begun,
+                services,
+                prune=prune,
+                unused=unused,
+                skip_backup=skip_backup,
+                allow_regressions=allow_regressions,
+            )
         return await self.follow(committed, detach=detach, show=show)
 
     async def follow(
@@ -96,7 +113,8 @@ class Deploys:
 class DeploySteps:
     """The parts of `Deploys.run`, for `swarmpy.deploy`, which builds images and creates networks between them.
 
-    The order is `ticket`, the builds, `begin`, other writes inside `writing`, and `commit`. This class is not public.
+    The order is `ticket`, the builds, `begin`, and then inside `staging`: other writes inside `writing`, and `commit`.
+    This class is not public.
     """
 
     def __init__(self, stub: DeploysAsyncStub, call: Caller) -> None:
@@ -138,6 +156,7 @@ class DeploySteps:
             subject=subject,
             author=author,
             is_staged=is_staged,
+            sends_heartbeats=True,
         )
         fill(request.ticket, ticket)
         if source is not None:
@@ -155,22 +174,21 @@ class DeploySteps:
         allow_regressions: bool = False,
     ) -> StackDeploy:
         """Hand the services of a staged deploy to the managers, which then carry it out. See `Deploys.run`."""
-        async with self.ending_on_error(begun):
-            for batch in _batches([_with_stack_label(service, begun.stack) for service in services]):
-                request = pb.StageDeployRequest(request_id=self._call.request_id(), id=begun.id)
-                for service in batch:
-                    fill(request.services.add(), service)
-                await self._call(self._stub.StageDeploy, request)
-            commit = pb.CommitDeployRequest(
-                request_id=self._call.request_id(),
-                id=begun.id,
-                prune=prune,
-                skip_backup=skip_backup,
-                allow_regressions=allow_regressions,
-            )
-            for stack_object in unused:
-                fill(commit.unused.add(), stack_object)
-            return from_proto((await self._call(self._stub.CommitDeploy, commit)).deploy, StackDeploy)
+        for batch in _batches([_with_stack_label(service, begun.stack) for service in services]):
+            request = pb.StageDeployRequest(request_id=self._call.request_id(), id=begun.id)
+            for service in batch:
+                fill(request.services.add(), service)
+            await self._call(self._stub.StageDeploy, request)
+        commit = pb.CommitDeployRequest(
+            request_id=self._call.request_id(),
+            id=begun.id,
+            prune=prune,
+            skip_backup=skip_backup,
+            allow_regressions=allow_regressions,
+        )
+        for stack_object in unused:
+            fill(commit.unused.add(), stack_object)
+        return from_proto((await self._call(self._stub.CommitDeploy, commit)).deploy, StackDeploy)
 
     @contextmanager
     def writing(self, deploy: StackDeploy) -> Iterator[None]:
@@ -182,21 +200,54 @@ class DeploySteps:
             CURRENT_DEPLOY.reset(previous)
 
     @asynccontextmanager
-    async def ending_on_error(self, deploy: StackDeploy) -> AsyncIterator[None]:
-        """Record that a deploy has failed if the block raises an error that a retry would not fix."""
+    async def staging(
+        self, deploy: StackDeploy, report: Callable[[str], None] = lambda text: None
+    ) -> AsyncIterator[None]:
+        """Send a deploy's heartbeats during the block, which commits it. If the block is left early, end the deploy.
+
+        Args:
+            report: called in that case, with a sentence on the deploy's state and on what it has changed.
+        """
         try:
-            yield
-        except SwarmError as error:
-            if not error.retryable:
-                # Report the deploy's own error, even if `end` fails. The deploy is then listed as interrupted.
-                with suppress(SwarmError):
-                    await self.end(deploy, has_failed=True)
+            with unwrap_exception_group():
+                async with asyncio.TaskGroup() as group:
+                    heartbeats = group.create_task(self._send_heartbeats(deploy))
+                    yield
+                    heartbeats.cancel()
+        except (Exception, asyncio.CancelledError, KeyboardInterrupt) as error:
+            if outcome := await self._abandon(deploy, has_failed=isinstance(error, Exception)):
+                report(outcome)
             raise
 
-    async def end(self, deploy: StackDeploy, *, has_failed: bool = False) -> None:
-        """Record that a deploy has made all its changes or, if it `has_failed`, will make no more."""
+    async def _send_heartbeats(self, deploy: StackDeploy) -> None:
+        while True:
+            await self._call.clock.sleep(_HEARTBEAT_INTERVAL_S)
+            request = pb.StageDeployRequest(request_id=self._call.request_id(), id=deploy.id)
+            with suppress(SwarmError):  # if the cause lasts, the deploy's next write fails with it too
+                await self._call(self._stub.StageDeploy, request)
+
+    async def _abandon(self, deploy: StackDeploy, *, has_failed: bool) -> str:
+        """End a deploy unless it is committed, and describe the outcome. It is empty if there is nothing to add."""
+        stack = deploy.stack
+        try:
+            await self.end(deploy, has_failed=has_failed, timeout_s=_ABANDON_TIMEOUT_S)
+            response = await self._call(self._stub.WaitDeploy, pb.WaitDeployRequest(id=deploy.id), _ABANDON_TIMEOUT_S)
+        except SwarmError as error:
+            if error.code is Code.OUT_OF_SEQUENCE:  # the stack is empty, so the deploy's record was deleted
+                return ""
+            return (
+                f"Unless the managers have all its services, they end the deploy within {STAGING_TIMEOUT_S:g} s: "
+                f"`swarmpy stack wait {stack}` gives its result, and what it has changed."
+            )
+        latest = from_proto(response.deploy, StackDeploy)
+        if latest.result in (DeployResult.INTERRUPTED, DeployResult.FAILED):
+            return f"Deploy {latest.number} of stack {stack} has ended: {latest.message}."
+        return continuation_note(stack) if latest.is_active or latest.is_submitted else ""
+
+    async def end(self, deploy: StackDeploy, *, has_failed: bool = False, timeout_s: float | None = None) -> None:
+        """Record that the client of a deploy will make no more changes."""
         request = pb.EndDeployRequest(request_id=self._call.request_id(), id=deploy.id, has_failed=has_failed)
-        await self._call(self._stub.EndDeploy, request)
+        await self._call(self._stub.EndDeploy, request, timeout_s)
 
 
 def _with_stack_label(service: DesiredService, stack: str) -> DesiredService:

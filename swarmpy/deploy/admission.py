@@ -136,7 +136,8 @@ async def review_stack(
 
     async for declared, check in call_for_each((item for item in changed_data if item.spec is not None), check_data):
         review.add(declared, check)
-    linked = (with_payloads(with_network_ids(service, ids), payloads) for service in desired.services)
+    joined = (with_network_ids(service, ids) for service in desired.services)
+    linked = await with_payloads(client, joined, data, payloads, existing)
     services = {service.spec.name: service for service in await resolve_images(resolver, linked, existing)}
     admitted = await _check_services(client, services, existing, review, sorted(empty_directories), prune=prune)
     review.stack = replace(desired, services=admitted)

@@ -6,10 +6,13 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
+from msgspec import msgpack
+
 from swarmpy.compose.blank_variables import refuse_filled_variables
 from swarmpy.compose.compose_defaults import reject_essential_keys
 from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
+from swarmpy.compose.plan import deploy_order
 from swarmpy.compose.protection import keep_protection
 from swarmpy.compose.pull_policy import PullPolicy
 from swarmpy.compose.refusals import deploy_error
@@ -28,6 +31,7 @@ from swarmpy.deploy.review import review_request
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels, without_node_preferences
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model import features
+from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -53,6 +57,7 @@ async def check_stack(
     is_finalized = cluster.feature_level >= features.PROTECTIONS
     request = replace(request, is_protected=not cluster.awaits_protections, is_finalized=is_finalized)
     name, found = request.name, StackDiagnostics()
+    check_deploy_size(name, len(request.desired.services))
     existing = await list_stack_services(client, name)
     adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
@@ -73,6 +78,7 @@ async def check_stack(
     # The managers refuse such a switch too, but cannot name the declaration that has caused it.
     await check_volumes(client, name, request.desired, existing)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
+    await _check_limits(client, request, review.stack.services, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
     group_labels = await check_shared_volumes(listener, client, request, after.services, existing, found)
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
@@ -87,6 +93,20 @@ async def check_stack(
     for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
     return replace(request, desired=with_labels(request.desired, group_labels))
+
+
+async def _check_limits(
+    client: Client, request: DeployRequest, services: Sequence[StackService], existing: Sequence[Service]
+) -> None:
+    """Raise an error if the services exceed a limit together. The managers' dry run sees one service at a time."""
+    deployed = {service.name: service for service in existing}
+    check_deploy_names(request.name, [service.spec.name for service in services], [item.name for item in request.data])
+    size_bytes = sum(len(msgpack.encode(service.spec)) for service in services)
+    check_deploy_size(request.name, len(services), size_bytes)
+    routes = {service.name: service.spec.routes for service in existing}
+    has_new_routes = any(service.spec.routes not in ((), routes.get(service.spec.name)) for service in services)
+    if has_new_routes and request.is_finalized:  # COMPAT(0.10.0): a manager of 0.8.0 lacks this check
+        await client.services.check_routes(request.name, [service.spec for service in deploy_order(services, deployed)])
 
 
 def _without_protections(request: DeployRequest) -> DeployRequest:

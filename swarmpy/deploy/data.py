@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -15,12 +15,14 @@ from swarmpy.deploy.archives import restorable_parts, send_parts
 from swarmpy.deploy.batches import call_for_each
 from swarmpy.deploy.changes import PlannedChange
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference
+from swarmpy.model.spec.payloads import file_references
+from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.workload.service import Service
 
 
 class ConfigOrSecretVersion(NamedTuple):
@@ -101,18 +103,47 @@ async def apply_data(
     return payloads
 
 
-def with_payloads(service: StackService, payloads: Mapping[tuple[str, str], ConfigOrSecretVersion]) -> StackService:
-    """Return a service with payload versions filled into its secret and config references, as in a stored spec."""
+async def with_payloads(
+    client: Client,
+    services: Iterable[StackService],
+    data: Sequence[StackConfigOrSecret],
+    payloads: Payloads,
+    existing: Sequence[Service],
+) -> list[StackService]:
+    """Return the services with payload versions filled into their secret and config references, as in stored specs.
 
-    def with_versions(noun: str, references: tuple[FileReference, ...]) -> tuple[FileReference, ...]:
-        return tuple(
-            msgspec.structs.replace(reference, **payloads[noun, reference.source]._asdict()) for reference in references
-        )
+    A service keeps its deployed version if that has the declared data, as after a rollback, so its tasks keep running.
+    """
+    deployed = {
+        (service.name, noun, reference.source): ConfigOrSecretVersion(reference.payload, reference.is_template)
+        for service in existing
+        for noun, reference in file_references(service.spec.task.container)
+    }
+    changed = {
+        key[1:]
+        for key, version in deployed.items()
+        if payloads.get(key[1:], version).payload not in ("", version.payload)
+    }
+    compared = (item for item in data if item.spec is not None and (item.kind.noun, item.name) in changed)
+    results = call_for_each(
+        compared, lambda item: _data_api(client, item.kind).find_earlier_payloads(item.name, item.spec.data)
+    )
+    equal: set[str] = {payload async for _, found in results for payload in found}
 
-    task = service.spec.task
-    changed = {kind.key: with_versions(kind.noun, getattr(task.container, kind.key)) for kind in DATA_KINDS}
-    task = msgspec.structs.replace(task, container=msgspec.structs.replace(task.container, **changed))
-    return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
+    def with_version(name: str, noun: str, reference: FileReference) -> FileReference:
+        latest = payloads[noun, reference.source]
+        own = deployed.get((name, noun, reference.source), latest)
+        version = own if own.payload in equal and own.is_template == latest.is_template else latest
+        return msgspec.structs.replace(reference, **version._asdict())
+
+    def with_versions(spec: ServiceSpec) -> ServiceSpec:
+        container = spec.task.container
+        secrets = tuple(with_version(spec.name, "secret", secret) for secret in container.secrets)
+        configs = tuple(with_version(spec.name, "config", config) for config in container.configs)
+        container = msgspec.structs.replace(container, secrets=secrets, configs=configs)
+        return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, container=container))
+
+    return [replace(service, spec=with_versions(service.spec)) for service in services]
 
 
 async def list_stack_data(client: Client, stack: str) -> list[tuple[str, str]]:

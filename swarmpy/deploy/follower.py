@@ -16,7 +16,7 @@ from swarmpy.deploy.rollout.group import report_converged
 from swarmpy.deploy.rollout.status import unserved_ports_problem
 from swarmpy.deploy.rollout.watcher import RolloutWatcher
 from swarmpy.errors import Code, SwarmError, precondition
-from swarmpy.model.deploys.deploy_report import group_changes
+from swarmpy.model.deploys.deploy_report import continuation_note, group_changes
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy, superseded_message
 from swarmpy.model.spec.service_spec import STACK_LABEL
@@ -121,7 +121,7 @@ class DeployFollower:
 
     @property
     def _continuation(self) -> str:
-        return f"The managers continue the deploy: follow it with `swarmpy stack wait {self._stack}`."
+        return continuation_note(self._stack)
 
     def _show_event(self, event: DeployEvent) -> None:
         name, kind = event.name, event.kind

@@ -88,7 +88,8 @@ async def plan_stack(
     planned = list(_network_changes(completed, networks))
     allowed = await drop_disallowed_settings(listener, client, admitted)
     payloads = await apply_data(listener, client, data, await list_data(client, data), (), planned)
-    services = [with_payloads(with_network_ids(service, ids), payloads) for service in allowed.services]
+    joined = (with_network_ids(service, ids) for service in allowed.services)
+    services = await with_payloads(client, joined, data, payloads, existing)
     removed = []
     if prune:
         removed = [

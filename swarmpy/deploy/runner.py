@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -77,7 +77,8 @@ class DeployRunner:
         self._listener.activity = "looking up the images, and storing networks, secrets and configs"
         summary, warnings, urls = "", list[str](), list[str]()
         try:
-            outcome = await self._carry_out(ticket, built)
+            with listener.console.cancel_on_sigterm():
+                outcome = await self._carry_out(ticket, built)
             if not request.detach:
                 if not request.quiet:
                     report_behaviors(listener, request.name, await self._behavior.corrections())
@@ -116,25 +117,35 @@ class DeployRunner:
 
     async def _carry_out(self, ticket: DeployTicket, built: ConvertedStack) -> DeployOutcome:
         request, deploys = self._request, self._client.deploys
-        begun = await self._begin(ticket)
-        async with deploys.steps.ending_on_error(begun):
-            with deploys.steps.writing(begun):
-                await self._prepare(built)
-                services, unused = await self._desired_services(), await self._unused_objects()
+        committed = await self._submit(await self._begin(ticket), built)
         follower = DeployFollower(self._listener, self._client, request.name, detach=request.detach, data=self._rotated)
+        return await follower.follow(lambda show: deploys.follow(committed, detach=request.detach, show=show))
 
-        async def run(show: Callable[[StackDeploy], None]) -> StackDeploy:
-            committed = await deploys.steps.commit(
-                begun,
-                services,
-                prune=request.prune,
-                unused=unused,
-                skip_backup=request.no_backup,
-                allow_regressions=request.allow_regressions,
-            )
-            return await deploys.follow(committed, detach=request.detach, show=show)
-
-        return await follower.follow(run)
+    async def _submit(self, begun: StackDeploy, built: ConvertedStack) -> StackDeploy:
+        """Prepare and commit the deploy. If an error or the user stops that, report what it has changed."""
+        request, steps, outcome = self._request, self._client.deploys.steps, list[str]()
+        try:
+            async with steps.staging(begun, outcome.append):
+                with steps.writing(begun):
+                    await self._prepare(built)
+                    services, unused = await self._desired_services(), await self._unused_objects()
+                return await steps.commit(
+                    begun,
+                    services,
+                    prune=request.prune,
+                    unused=unused,
+                    skip_backup=request.no_backup,
+                    allow_regressions=request.allow_regressions,
+                )
+        except SwarmError as error:
+            if not (outcome and (error.retryable or self._rotated)):
+                outcome.clear()
+                raise
+            message = f"{error.message}\n{outcome.pop()}"
+            raise SwarmError(error.code, message, retryable=error.retryable, reason=error.reason) from error
+        finally:
+            for note in outcome:
+                self._listener.console.add_interruption_note(note)
 
     async def _begin(self, ticket: DeployTicket) -> StackDeploy:
         """Register the deploy with the managers, before its first change.
@@ -177,7 +188,9 @@ class DeployRunner:
         self._rotated += (
             " ".join(key) for key, row in known.items() if key in declared and payloads[key].payload != row.payload
         )
-        services = self._with_dependencies([with_payloads(service, payloads) for service in joined], existing)
+        services = self._with_dependencies(
+            await with_payloads(client, joined, request.data, payloads, existing), existing
+        )
         self._services, self._existing = services, existing
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
         report_removals(listener, services, existing, prune=request.prune)

@@ -7,12 +7,11 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal
-from swarmpy.manager.deploys.results import STAGING_TIMEOUT_S
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, STAGED_SERVICES, TASKS, TOKENS
 from swarmpy.model.access.users import NO_QUOTA, Grant, Quota, Role, Token
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.deploys.deploy_report import describe_changes
-from swarmpy.model.deploys.deploy_run import MAX_STAGED_SERVICES
+from swarmpy.model.deploys.deploy_run import MAX_STAGED_SERVICES, STAGING_TIMEOUT_S
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.secret import SecretSpec
@@ -301,6 +300,29 @@ async def test_a_deploy_that_is_never_committed_changes_nothing_and_leaves_nothi
 
 
 @scenario
+async def test_heartbeats_keep_a_slow_client_alive_across_an_election(world):
+    app, steps = await deployed(world, service("web", 1)), connect(world.cluster).deploys.steps
+    begun = await steps.begin(APP, await steps.ticket(), ["app_web"], is_staged=True)
+    async with steps.staging(begun):
+        await world.cluster.wait(2 * STAGING_TIMEOUT_S)
+        await world.cluster.elect_leader()
+        await world.cluster.wait(2 * STAGING_TIMEOUT_S)
+        await steps.commit(begun, [service("web", 2)])
+    assert (await app.finish()).result is SUCCEEDED
+
+
+@scenario
+async def test_a_client_without_heartbeats_has_ten_minutes(world):
+    app = await deployed(world, service("web", 1))
+    ticket = (await world.cluster.call_deploys(ADMIN, "GetDeployTicket")).ticket
+    await world.cluster.call_deploys(ADMIN, "BeginDeploy", stack=APP, ticket=ticket, is_staged=True)
+    await world.cluster.wait(590)
+    assert app.latest.is_staging
+    await world.cluster.wait(15)
+    assert app.latest.result is DeployResult.INTERRUPTED
+
+
+@scenario
 async def test_a_stack_over_the_limits_is_refused_and_leaves_nothing(world):
     app, deploys = await deployed(world, service("web", 1)), connect(world.cluster).deploys
     with pytest.raises(SwarmError, match="501 services, and one deploy takes 500 at most"):
@@ -516,3 +538,14 @@ async def test_a_deploy_of_the_reverted_file_ends_the_issue_of_a_failed_update(w
         assert Condition.UPDATE_FAILED in await world.conditions()
         assert (await app.deploy(*release(1))).result is SUCCEEDED
         assert Condition.UPDATE_FAILED not in await world.conditions()
+
+
+@scenario
+async def test_a_deploy_can_be_canceled_before_its_commit(world):
+    app, steps = await deployed(world, service("web", 1)), connect(world.cluster).deploys.steps
+    begun = await steps.begin(APP, await steps.ticket(), ["app_web"], is_staged=True)
+    assert "preparing" in (await run_command(world.cluster, "operation", "ls")).output
+    assert (await run_command(world.cluster, "operation", "cancel", "deploy/app/2")).output.startswith("Canceled")
+    with pytest.raises(SwarmError, match="canceled it; it had changed nothing"):
+        await steps.commit(begun, [service("web", 2)])
+    assert ((await app.finish()).result, app.numbers) == (FAILED, {"web": 1})

@@ -231,3 +231,17 @@ async def test_an_undo_keeps_a_new_auth_service_only_if_a_route_still_needs_it(w
     assert deploy.result is DeployResult.ROLLED_BACK
     assert app.numbers == ({"worker": 1} if is_tool_new else {"worker": 1, "tool": 1, "login": 1})
     assert ("still changed: app_login" in deploy.message) is not is_tool_new
+
+
+@pytest.mark.parametrize("order", [("old",), ("old", "new"), ("new", "old"), ("new", "stack")])
+@scenario
+async def test_rollbacks_of_single_services_keep_a_restricted_path_that_only_the_new_owner_had(world, order):
+    app = await deployed(world, routed("old", 1, allow=()), service("new", 1))
+    await app.deploy(with_admin_path("new", 2, after=["old"]), service("old", 2))
+    for short in order:
+        if short == "stack":
+            await world.cluster.call(ADMIN, "RollbackStack", stack=APP)
+            continue
+        row = world.cluster.service(f"{APP}_{short}")
+        await world.cluster.call(ADMIN, "UpdateService", service_id=row.id, version=row.version, rollback=True)
+    assert (allowed(world, "old"), allowed(world, "new")) == ({"/": (), "/admin": OFFICE}, {})

@@ -1408,10 +1408,34 @@ Global___AcknowledgeDataResponse: _TypeAlias = AcknowledgeDataResponse  # noqa: 
 class CheckSpecRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    @_typing.final
+    class StackRoutes(_message.Message):
+        DESCRIPTOR: _descriptor.Descriptor
+
+        STACK_FIELD_NUMBER: _builtins.int
+        SERVICES_FIELD_NUMBER: _builtins.int
+        stack: _builtins.str
+        @_builtins.property
+        def services(self) -> _containers.RepeatedCompositeFieldContainer[_types_pb2.ServiceSpec]:
+            """in the order of the deploy; only their names and routes count"""
+
+        def __init__(
+            self,
+            *,
+            stack: _builtins.str = ...,
+            services: _abc.Iterable[_types_pb2.ServiceSpec] | None = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["services", b"services", "stack", b"stack"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SERVICE_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
+    ROUTES_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     EMPTY_DIRECTORIES_FIELD_NUMBER: _builtins.int
     @_builtins.property
@@ -1422,6 +1446,10 @@ class CheckSpecRequest(_message.Message):
     def secret(self) -> _types_pb2.SecretSpec: ...
     @_builtins.property
     def config(self) -> _types_pb2.ConfigSpec: ...
+    @_builtins.property
+    def routes(self) -> Global___CheckSpecRequest.StackRoutes:
+        """fails with FAILED_PRECONDITION if they exceed the swarm's limits together"""
+
     @_builtins.property
     def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """services of the same stack that give up their ports and routes in the same deploy"""
@@ -1437,14 +1465,15 @@ class CheckSpecRequest(_message.Message):
         network: _types_pb2.NetworkSpec | None = ...,
         secret: _types_pb2.SecretSpec | None = ...,
         config: _types_pb2.ConfigSpec | None = ...,
+        routes: Global___CheckSpecRequest.StackRoutes | None = ...,
         replaced: _abc.Iterable[_builtins.str] | None = ...,
         empty_directories: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "replaced", b"replaced", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "replaced", b"replaced", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config"]  # noqa: Y015
+    _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config", "routes"]  # noqa: Y015
     _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_spec) -> _WhichOneofReturnType_spec | None: ...
 
@@ -2297,6 +2326,7 @@ class UpdateConfigResponse(_message.Message):
     CONFIG_FIELD_NUMBER: _builtins.int
     SERVICE_IDS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    EQUAL_PAYLOADS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def config(self) -> _types_pb2.Config:
         """without its data"""
@@ -2307,16 +2337,21 @@ class UpdateConfigResponse(_message.Message):
 
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def equal_payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the kept earlier versions whose data has the request's `digest`"""
+
     def __init__(
         self,
         *,
         config: _types_pb2.Config | None = ...,
         service_ids: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        equal_payloads: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "service_ids", b"service_ids", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "equal_payloads", b"equal_payloads", "service_ids", b"service_ids", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -2637,22 +2672,28 @@ class UpdateSecretResponse(_message.Message):
     SECRET_FIELD_NUMBER: _builtins.int
     SERVICE_IDS_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    EQUAL_PAYLOADS_FIELD_NUMBER: _builtins.int
     @_builtins.property
     def secret(self) -> _types_pb2.Secret: ...
     @_builtins.property
     def service_ids(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def equal_payloads(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """as in UpdateConfigResponse"""
+
     def __init__(
         self,
         *,
         secret: _types_pb2.Secret | None = ...,
         service_ids: _abc.Iterable[_builtins.str] | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        equal_payloads: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["secret", b"secret"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["secret", b"secret", "service_ids", b"service_ids", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["equal_payloads", b"equal_payloads", "secret", b"secret", "service_ids", b"service_ids", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

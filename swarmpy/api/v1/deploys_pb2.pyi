@@ -344,6 +344,7 @@ class DeployRun(_message.Message):
     WORKING_FIELD_NUMBER: _builtins.int
     TESTING_SINCE_FIELD_NUMBER: _builtins.int
     FAILING_SINCE_FIELD_NUMBER: _builtins.int
+    DEPENDENCIES_FIELD_NUMBER: _builtins.int
     phase: Global___DeployPhase.ValueType
     token_id: _builtins.str
     staged_bytes: _builtins.int
@@ -377,6 +378,8 @@ class DeployRun(_message.Message):
     def complete_dumps(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def working(self) -> _containers.RepeatedCompositeFieldContainer[Global___WorkingEntryPoint]: ...
+    @_builtins.property
+    def dependencies(self) -> _containers.RepeatedCompositeFieldContainer[Global___SavedService]: ...
     def __init__(
         self,
         *,
@@ -403,10 +406,11 @@ class DeployRun(_message.Message):
         working: _abc.Iterable[Global___WorkingEntryPoint] | None = ...,
         testing_since: _builtins.float = ...,
         failing_since: _builtins.float = ...,
+        dependencies: _abc.Iterable[Global___SavedService] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["restore", b"restore", "restore_point", b"restore_point"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "allows_regressions", b"allows_regressions", "awaited", b"awaited", "backup_requests", b"backup_requests", "blocks_detach", b"blocks_detach", "complete_dumps", b"complete_dumps", "digest", b"digest", "events", b"events", "failed", b"failed", "failing_since", b"failing_since", "is_backed_up", b"is_backed_up", "phase", b"phase", "pruned", b"pruned", "regression_test", b"regression_test", "restore", b"restore", "restore_point", b"restore_point", "skips_backup", b"skips_backup", "staged_bytes", b"staged_bytes", "testing_since", b"testing_since", "token_id", b"token_id", "unused", b"unused", "waits_for", b"waits_for", "working", b"working"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "allows_regressions", b"allows_regressions", "awaited", b"awaited", "backup_requests", b"backup_requests", "blocks_detach", b"blocks_detach", "complete_dumps", b"complete_dumps", "dependencies", b"dependencies", "digest", b"digest", "events", b"events", "failed", b"failed", "failing_since", b"failing_since", "is_backed_up", b"is_backed_up", "phase", b"phase", "pruned", b"pruned", "regression_test", b"regression_test", "restore", b"restore", "restore_point", b"restore_point", "skips_backup", b"skips_backup", "staged_bytes", b"staged_bytes", "testing_since", b"testing_since", "token_id", b"token_id", "unused", b"unused", "waits_for", b"waits_for", "working", b"working"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -636,6 +640,7 @@ class BeginDeployRequest(_message.Message):
     SUBJECT_FIELD_NUMBER: _builtins.int
     AUTHOR_FIELD_NUMBER: _builtins.int
     IS_STAGED_FIELD_NUMBER: _builtins.int
+    SENDS_HEARTBEATS_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     stack: _builtins.str
     is_partial: _builtins.bool
@@ -644,6 +649,10 @@ class BeginDeployRequest(_message.Message):
     is_staged: _builtins.bool
     """COMPAT(0.10.0): only the client of 0.8.0 may leave it false.
     the leader makes the changes of services: see StageDeploy
+    """
+    sends_heartbeats: _builtins.bool
+    """COMPAT(0.10.0): only the client of 0.8.0 leaves it false.
+    until the commit: see StageDeploy
     """
     @_builtins.property
     def ticket(self) -> Global___DeployTicket: ...
@@ -670,10 +679,11 @@ class BeginDeployRequest(_message.Message):
         subject: _builtins.str = ...,
         author: _builtins.str = ...,
         is_staged: _builtins.bool = ...,
+        sends_heartbeats: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["source", b"source", "ticket", b"ticket"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "data", b"data", "is_partial", b"is_partial", "is_staged", b"is_staged", "request_id", b"request_id", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["author", b"author", "data", b"data", "is_partial", b"is_partial", "is_staged", b"is_staged", "request_id", b"request_id", "sends_heartbeats", b"sends_heartbeats", "services", b"services", "source", b"source", "stack", b"stack", "subject", b"subject", "ticket", b"ticket"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -91,6 +91,7 @@ class DeploysServicer:
 
     def StageDeploy(self, request, context):
         """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time.
+        A call without services is a heartbeat.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -111,7 +112,7 @@ class DeploysServicer:
         raise NotImplementedError('Method not implemented!')
 
     def EndDeploy(self, request, context):
-        """Records that the client will make no more changes. The managers derive the result from the services.
+        """Records that the client will make no more changes. A staged deploy that is not committed then counts as interrupted.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

@@ -38,13 +38,15 @@ class DeploysStub:
     also applies to each write that has the deploy's id as `in_deploy`.
     """
     StageDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.StageDeployRequest, _deploys_pb2.StageDeployResponse]
-    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time.
+    A call without services is a heartbeat.
+    """
     CommitDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.CommitDeployRequest, _deploys_pb2.CommitDeployResponse]
     """Has the leader carry out a deploy whose services are all staged, with the caller's rights."""
     WaitDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.WaitDeployRequest, _deploys_pb2.WaitDeployResponse]
     """Returns a deploy once its version differs from the request's, or after a few seconds."""
     EndDeploy: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.EndDeployRequest, _deploys_pb2.EndDeployResponse]
-    """Records that the client will make no more changes. The managers derive the result from the services."""
+    """Records that the client will make no more changes. A staged deploy that is not committed then counts as interrupted."""
     ListDeploys: _grpc.UnaryUnaryMultiCallable[_deploys_pb2.ListDeploysRequest, _deploys_pb2.ListDeploysResponse]
 
 @_typing.type_check_only
@@ -57,13 +59,15 @@ class DeploysAsyncStub(DeploysStub):
     also applies to each write that has the deploy's id as `in_deploy`.
     """
     StageDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.StageDeployRequest, _deploys_pb2.StageDeployResponse]  # type: ignore[assignment]
-    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+    """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time.
+    A call without services is a heartbeat.
+    """
     CommitDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.CommitDeployRequest, _deploys_pb2.CommitDeployResponse]  # type: ignore[assignment]
     """Has the leader carry out a deploy whose services are all staged, with the caller's rights."""
     WaitDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.WaitDeployRequest, _deploys_pb2.WaitDeployResponse]  # type: ignore[assignment]
     """Returns a deploy once its version differs from the request's, or after a few seconds."""
     EndDeploy: _aio.UnaryUnaryMultiCallable[_deploys_pb2.EndDeployRequest, _deploys_pb2.EndDeployResponse]  # type: ignore[assignment]
-    """Records that the client will make no more changes. The managers derive the result from the services."""
+    """Records that the client will make no more changes. A staged deploy that is not committed then counts as interrupted."""
     ListDeploys: _aio.UnaryUnaryMultiCallable[_deploys_pb2.ListDeploysRequest, _deploys_pb2.ListDeploysResponse]  # type: ignore[assignment]
 
 class DeploysServicer(metaclass=_abc_1.ABCMeta):
@@ -91,7 +95,9 @@ class DeploysServicer(metaclass=_abc_1.ABCMeta):
         request: _deploys_pb2.StageDeployRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_deploys_pb2.StageDeployResponse, _abc.Awaitable[_deploys_pb2.StageDeployResponse]]:
-        """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time."""
+        """Stores specs for a deploy that was begun with `is_staged`. It takes 100 services and 1 MB at a time.
+        A call without services is a heartbeat.
+        """
 
     @_abc_1.abstractmethod
     def CommitDeploy(
@@ -115,7 +121,7 @@ class DeploysServicer(metaclass=_abc_1.ABCMeta):
         request: _deploys_pb2.EndDeployRequest,
         context: _ServicerContext,
     ) -> _typing.Union[_deploys_pb2.EndDeployResponse, _abc.Awaitable[_deploys_pb2.EndDeployResponse]]:
-        """Records that the client will make no more changes. The managers derive the result from the services."""
+        """Records that the client will make no more changes. A staged deploy that is not committed then counts as interrupted."""
 
     @_abc_1.abstractmethod
     def ListDeploys(

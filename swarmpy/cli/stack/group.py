@@ -339,7 +339,8 @@ def _json_value(node: YamlNode) -> Any:
 def rollback(session: Session, detach: bool, force: bool, quiet: bool, with_data: bool, yes: bool, name: str) -> int:
     """Undo the latest deploy of a stack.
 
-    Services that it changed get their earlier specs back. Nothing is created or removed.
+    Services that it changed get their earlier specs back. Nothing is created or removed, so the rollback is
+    refused if one of those specs needs a service that has been removed.
 
     With --with-data, the stack returns to the images and the backups from before its latest update of a ready-made
     image. That lists its effects and asks first, and keeps the replaced data under another name.
@@ -418,7 +419,10 @@ def services(session: Session, filters: Sequence[str], format_: str, quiet: bool
 @click.argument("names", metavar="STACK...", nargs=-1, required=True)
 @click.pass_obj
 def rm(session: Session, names: Sequence[str], detach: bool, volumes: bool, yes: bool) -> int:
-    """Remove stacks, and wait until their tasks are removed."""
+    """Remove stacks, and wait until their tasks are removed.
+
+    Exits with 1 if a stack is deployed again meanwhile.
+    """
     from swarmpy.cli.stack.volumes import remove_stacks_with_volumes, remove_stacks_without_volumes
 
     if volumes and detach:

@@ -39,6 +39,10 @@ def lasting_changes(run: DeployRun) -> list[str]:
     return [name for label in _LASTING for name in groups[label]]
 
 
+def continuation_note(stack: str) -> str:
+    return f"The managers continue the deploy: follow it with `swarmpy stack wait {stack}`."
+
+
 def describe_failure(deploy: StackDeploy) -> str:
     """Return why a deploy has not succeeded, with the managers' reason for each write that they refused."""
     outcome = deploy.result.label if deploy.result is DeployResult.FAILED else f"was {deploy.result.label}"

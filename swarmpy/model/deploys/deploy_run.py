@@ -5,7 +5,7 @@ from typing import Final
 
 from swarmpy.model.base import Model
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.restore_point import BackupRequest, DataRestore, RestorePoint
+from swarmpy.model.storage.restore_point import BackupRequest, DataRestore, RestorePoint, SavedService
 from swarmpy.model.workload.service import RegistryAuth, SourceRevision
 from swarmpy.model.workload.verdict import Baseline
 
@@ -13,6 +13,8 @@ MAX_STAGED_SERVICES: Final = 500
 MAX_STAGED_BYTES: Final = 16 * 1024 * 1024
 """The limit on the total size of the specs in one deploy."""
 MAX_SERVICES_PER_CALL: Final = 100
+STAGING_TIMEOUT_S: Final = 30.0
+"""The leader ends a deploy that is not committed once its client has sent no write or heartbeat for this long."""
 
 
 class DeployPhase(enum.IntEnum):
@@ -111,6 +113,7 @@ class DeployRun(Model, frozen=True):
         regression_test, working: the progress of the final regression test, and the entry points that must work.
         testing_since: the Unix time at which that test began to run.
         failing_since: the Unix time since which the test has failed while no service was starting; otherwise 0.
+        dependencies: the services that depend on others, with only `name` and `after` set. Needs feature level 13.
     """
 
     phase: DeployPhase = DeployPhase.STAGING
@@ -136,6 +139,7 @@ class DeployRun(Model, frozen=True):
     working: tuple[WorkingEntryPoint, ...] = ()
     testing_since: float = 0.0
     failing_since: float = 0.0
+    dependencies: tuple[SavedService, ...] = ()
 
     def latest_events(self) -> dict[str, DeployEvent]:
         """Return each service's latest event by service name, in the order in which the services first appear."""

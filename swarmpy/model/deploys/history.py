@@ -68,7 +68,8 @@ class DeployRecord(Model, frozen=True):
     Attributes:
         deploy_id: the client's name for the deploy, which a retry of it shares.
         revision: the store revision of the deploy's first change, which groups and orders records.
-        before: the spec to restore. It is None unless the service was updated, and if it was too large to keep.
+        before: the spec to restore, or that of a removed service. It is None for a new service, and if it was too
+            large to keep.
         digest, replicas: identify the deployed spec, so that later changes are noticed.
     """
 

@@ -1,10 +1,14 @@
 """Disruptive operations as users see them. They are not stored: `manager/operations/` derives them from other rows."""
 
 import enum
+from typing import Final
 
 from swarmpy.model.access.users import Role
 from swarmpy.model.alerts.issues import Remedy
 from swarmpy.model.base import Model
+
+PREPARING: Final = "preparing"
+"""The step of a deploy that its client has not committed yet."""
 
 
 class OperationKind(enum.StrEnum):

@@ -1,0 +1,43 @@
+"""`stack rm` beside a deploy, and with a deployer's token."""
+
+import pytest
+
+from swarmpy.deploy import DeployListener, DeployOptions, deploy_stack
+from swarmpy.deploy.console import Console
+from swarmpy.deploy.remove import remove_stacks
+from swarmpy.manager.store.tables import SECRETS
+from tests.support.users import grant
+
+
+async def deploy(project, keys=""):
+    project.write("password", "key")
+    services = f"services: {{db: {{image: db, secrets: [key], {keys}}}}}"
+    project.write(services + "\nsecrets: {key: {file: key}}\nvolumes: {data: {}}")
+    await project.deploy()
+
+
+def secrets(project):
+    return [secret.name for secret in project.api.store.view().all(SECRETS)]
+
+
+async def test_a_removal_fails_if_a_deploy_has_created_the_services_again(project, monkeypatch):
+    async def deploy_meanwhile(client, service_ids):
+        await deploy_stack(client, DeployOptions("shop", project.directory, {}, detach=True, resolve_image="never"))
+
+    await deploy(project)
+    monkeypatch.setattr("swarmpy.deploy.remove.tasks_gone", deploy_meanwhile)
+    done = await project.run("stack rm shop", status=1)
+    assert "stack shop was deployed while it was being removed" in done.err and "Removing secret" not in done.out
+    assert list(project.specs) == ["shop_db"]
+
+
+@pytest.mark.parametrize(("keys", "kept"), [("volumes: [data:/d]", ["shop_key"]), ("", [])])
+async def test_a_deployer_leaves_the_secrets_of_a_stack_with_data_to_an_admin(project, monkeypatch, keys, kept):
+    await deploy(project, keys)
+    deployer = await project.api.user(grant("deployer", "shop"))
+    monkeypatch.setattr(type(deployer), "has_node", property(lambda client: client is not deployer))
+    for _ in range(2):
+        await remove_stacks(DeployListener(), Console(), deployer, ["shop"], detach=True)
+        assert (secrets(project), project.specs) == (kept, {})
+    await project.run("stack rm -d shop")
+    assert not secrets(project)
