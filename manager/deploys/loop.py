@@ -41,6 +41,8 @@ Each level of dependencies can delay the deploy this much.
 """
 KEEP_WITHOUT_STACK_S: Final = 60.0
 """How long the client has to read the result of a deploy that created nothing."""
+KEEP_INTERRUPTED_S: Final = 600.0
+"""The same for a client that has stopped responding, and may return."""
 PROBE_INTERVAL_S: Final = 1.0
 
 _log = structlog.get_logger()
@@ -156,7 +158,8 @@ class DeployController:
         judged = with_result(tx, deploy, now_s)
         if self._clock.monotonic() >= self._staging_deadlines.get((deploy.id, deploy.version), math.inf):
             judged = end_uncommitted(tx, judged, DeployResult.INTERRUPTED, "its command stopped responding", now_s)
-        is_unread = deploy.ended_at and now_s < deploy.ended_at + KEEP_WITHOUT_STACK_S
+        keep_s = KEEP_INTERRUPTED_S if judged.result is DeployResult.INTERRUPTED else KEEP_WITHOUT_STACK_S
+        is_unread = judged.ended_at and now_s < judged.ended_at + keep_s
         is_abandoned = deploy.ended_at or judged.result is DeployResult.INTERRUPTED
         if is_abandoned and not is_unread and is_stack_empty(tx, deploy.stack):
             # The stack does not exist, so no `stack rm` would ever delete this row.

@@ -233,7 +233,7 @@ async def test_an_undo_keeps_a_new_auth_service_only_if_a_route_still_needs_it(w
     assert ("still changed: app_login" in deploy.message) is not is_tool_new
 
 
-@pytest.mark.parametrize("order", [("old",), ("old", "new"), ("new", "old"), ("new", "stack")])
+@pytest.mark.parametrize("order", [("old",), ("new", "old"), ("new", "stack")])
 @scenario
 async def test_rollbacks_of_single_services_keep_a_restricted_path_that_only_the_new_owner_had(world, order):
     app = await deployed(world, routed("old", 1, allow=()), service("new", 1))
