@@ -235,10 +235,12 @@ def _is_coming_up(state: DeployState, service: Service) -> bool:
         return True
     tasks = [task for task in state.view.find(TASKS, "service_id", service.id) if task.is_wanted]
     started = (task for task in tasks if task.state >= TaskState.STARTING and not task.is_initializing)
-    if any(state.now_s >= max(task.status_at, task.created_at) + RESTART_TIMEOUT_S for task in started):
+    if any(state.has_waited(RESTART_TIMEOUT_S, max(task.status_at, task.created_at)) for task in started):
         return False
     will_listen = service.spec.task.runtime is Runtime.CONTAINER and service.baseline is None
-    return restarting_until(service, tasks, state.now_s, will_listen=will_listen) >= state.now_s
+    return (
+        restarting_until(service, tasks, state.now_s, will_listen=will_listen, jumped_at=state.jumped_at) >= state.now_s
+    )
 
 
 def _is_restarted(service: Service, event: DeployEvent | None) -> bool:

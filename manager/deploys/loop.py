@@ -30,7 +30,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.deploys.deploy_run import DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
-from swarmpy.util.clock import Clock
+from swarmpy.util.clock import Clock, ClockJumpDetector
 
 INTERVAL_S: Final = 1.0
 """Results depend on tasks and on time, so the loop polls while any deploy is unfinished."""
@@ -67,6 +67,7 @@ class DeployController:
         self._staging_deadlines: dict[tuple[str, int], float] = {}
         # Probes wait until this time, because nodes may have outdated endpoints right after an election.
         self._probes_from_s = clock.monotonic() + REPORT_WAIT_S
+        self._jumps = ClockJumpDetector(clock)
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as probes:
@@ -109,7 +110,11 @@ class DeployController:
         view = self._store.view()
         if (deploy := view.get(STACK_DEPLOYS, deploy_id)) is None or not deploy.is_active:
             return
-        await self._take(deploy, _next_step(DeployState(view, deploy, self._clock.now())), probes)
+        await self._take(deploy, _next_step(self._state(view, deploy)), probes)
+
+    def _state(self, view: StoreView, deploy: StackDeploy) -> DeployState:
+        jumped_at = self._jumps.last_jump_at()
+        return DeployState(view, deploy, self._clock.now(), jumped_at)
 
     async def _take(self, deploy: StackDeploy, step: Step, probes: asyncio.TaskGroup) -> None:
         if isinstance(step, Probe):
@@ -129,14 +134,14 @@ class DeployController:
                 return  # the next pass decides again
             if error.retryable:
                 raise
-            await self._take(deploy, after_refusal(DeployState(view, deploy, self._clock.now()), step, error), probes)
+            await self._take(deploy, after_refusal(self._state(view, deploy), step, error), probes)
 
     async def _probe(self, deploy: StackDeploy, probe: Probe) -> None:
         async with self._failing_only(deploy.id):
             statuses = await find_statuses(probe, self._send)
 
             def conclude(tx: Transaction) -> StackDeploy:
-                return probe.conclude(DeployState(tx, deploy, self._clock.now()), statuses)
+                return probe.conclude(self._state(tx, deploy), statuses)
 
             await self._store.update(partial(_store_if_unchanged, deploy, conclude))
         await self._clock.sleep(PROBE_INTERVAL_S)

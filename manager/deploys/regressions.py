@@ -200,7 +200,7 @@ def _with_responses(state: DeployState, statuses: Mapping[str, int]) -> StackDep
     if any(_is_starting(state, service) for service in stack_services(state.view, state.deploy.stack)):
         return with_run(waiting, failing_since=0.0)
     since = min(state.run.failing_since or state.now_s, state.now_s)
-    if state.now_s < since + FAILING_S:
+    if not state.has_waited(FAILING_S, since):
         return with_run(waiting, failing_since=since)
     if not failing:
         note = f"{name} was not tested, because the leader cannot connect to its node: run `swarmpy node ping`"
@@ -255,14 +255,17 @@ def _is_starting(state: DeployState, service: Service) -> bool:
 
     After a deadline, counted from the start of the test, the result is always False.
     """
-    if service.name in state.run.pruned or state.now_s >= state.run.testing_since + DEFAULT_DEADLINE_S:
+    if service.name in state.run.pruned or state.has_waited(DEFAULT_DEADLINE_S, state.run.testing_since):
         return False
     view = state.view
     tasks = view.find(TASKS, "service_id", service.id)
     lost = [task for task in tasks if task.is_wanted and _is_down(view, task.node_id)]
     if lost and not any(task.is_endpoint for task in tasks if task not in lost):
         return True
-    return restarting_until(service, tasks, state.now_s, will_listen=_may_be_new_server(state, service)) >= state.now_s
+    will_listen = _may_be_new_server(state, service)
+    return (
+        restarting_until(service, tasks, state.now_s, will_listen=will_listen, jumped_at=state.jumped_at) >= state.now_s
+    )
 
 
 def _may_be_new_server(state: DeployState, service: Service) -> bool:

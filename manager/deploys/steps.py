@@ -16,6 +16,7 @@ from swarmpy.manager.policy.route_handovers import outgoing_routes
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.cluster.clock_offsets import wait_start
 from swarmpy.model.deploys.deploy_report import lasting_changes
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DesiredService, StagedService
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
@@ -67,10 +68,14 @@ A callable step makes the leader's own writes to other rows, and returns the dep
 
 
 class DeployState:
-    """One running deploy in one view of the store. Like the view, it is valid until the next await."""
+    """One running deploy in one view of the store. Like the view, it is valid until the next await.
 
-    def __init__(self, view: StoreView, deploy: StackDeploy, now_s: float) -> None:
+    `jumped_at` is when the leader's wall clock last jumped, or 0. Every wait starts again then.
+    """
+
+    def __init__(self, view: StoreView, deploy: StackDeploy, now_s: float, jumped_at: float = 0.0) -> None:
         assert deploy.run is not None
+        self.jumped_at = jumped_at
         self.view, self.deploy, self.run, self.now_s = view, deploy, deploy.run, now_s
         self.latest = self.run.latest_events()
         self._entries = {entry.name: entry for entry in deploy.services}
@@ -144,7 +149,8 @@ class DeployState:
 
     def judge(self, name: str) -> ServiceResult:
         """Return the result of the version that the deploy has stored or kept."""
-        return judge_service(self.view, self.deploy, self._entries[name], self.service(name), self.now_s)
+        deploy = replace(self.deploy, updated_at=wait_start(self.deploy.updated_at, self.jumped_at, self.now_s))
+        return judge_service(self.view, deploy, self._entries[name], self.service(name), self.now_s)
 
     def judge_current(self, service: Service) -> ServiceResult:
         entry = DeployedService(service.name, service.spec_version)
@@ -183,8 +189,10 @@ class DeployState:
 
         return list(filter(is_migrating, self.view.find(SERVICES, "stack", self.deploy.stack)))
 
-    def has_waited(self, duration_s: float) -> bool:
-        return self.now_s >= self.deploy.updated_at + duration_s
+    def has_waited(self, duration_s: float, since: float | None = None) -> bool:
+        """Return whether `duration_s` has passed since a stored time, by default that of the deploy's last step."""
+        started_at = self.deploy.updated_at if since is None else since
+        return self.now_s >= wait_start(started_at, self.jumped_at, self.now_s) + duration_s
 
     def waiting(self, waits_for: str, awaited: tuple[str, ...] = (), *, blocks_detach: bool = False) -> StackDeploy:
         """Return the deploy in a waiting state, or as failed if it has waited for more than `MAX_WAIT_S`."""

@@ -11,10 +11,11 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.cluster.clock_offsets import wait_start
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.absence import awaits_confirmation
 from swarmpy.model.workload.task import Task
-from swarmpy.util.clock import Clock
+from swarmpy.util.clock import Clock, ClockJumpDetector
 
 ORPHAN_AFTER_S: Final = 24 * 3600.0
 SCAN_INTERVAL_S: Final = 60.0
@@ -26,6 +27,7 @@ class OrphanedTaskScanner:
     def __init__(self, store: Store, clock: Clock) -> None:
         self._store = store
         self._clock = clock
+        self._jumps = ClockJumpDetector(clock)
         self.removed: set[str] = set()
 
     def resync(self, view: StoreView) -> None:
@@ -35,9 +37,13 @@ class OrphanedTaskScanner:
         """Scan until cancelled."""
         while True:
             await self._clock.sleep(SCAN_INTERVAL_S)
-            now_s = self._clock.now()
+            now_s, jumped_at = self._clock.now(), self._jumps.last_jump_at()
             view = self._store.view()
-            gone = [n for n in view.all(NODES) if n.is_down and n.updated_at < now_s - ORPHAN_AFTER_S]
+            gone = [
+                n
+                for n in view.all(NODES)
+                if n.is_down and wait_start(n.updated_at, jumped_at, now_s) < now_s - ORPHAN_AFTER_S
+            ]
             lost = [task.id for node in gone for task in _unstopped_tasks(view, node.id) if _is_given_up(view, task)]
             left = self._tasks_on_removed_nodes(view)
             for task_ids, message in ((lost, "its node has been down for a day"), (left, "its node was removed")):

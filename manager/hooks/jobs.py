@@ -36,7 +36,7 @@ def is_due(service: Service) -> bool:
     return has_hook and rollout_stage(service) is RolloutStage.HOOK and service.hook_state is HookState.PENDING
 
 
-def can_start(view: StoreView, service: Service, now_s: float) -> bool:
+def can_start(view: StoreView, service: Service, now_s: float, jumped_at: float = 0.0) -> bool:
     """Return whether to start the hook now. A hook waits for the previous hook, so migrations never overlap."""
     if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
         return False
@@ -46,7 +46,8 @@ def can_start(view: StoreView, service: Service, now_s: float) -> bool:
     if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
         return True
     earlier = (task for task in view.find(TASKS, "service_id", job.id) if task.occupies_node)
-    return all(rule_on_task(job, task, view.get(NODES, task.node_id), now_s).is_given_up for task in earlier)
+    rulings = (rule_on_task(job, task, view.get(NODES, task.node_id), now_s, jumped_at=jumped_at) for task in earlier)
+    return all(ruling.is_given_up for ruling in rulings)
 
 
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:

@@ -18,7 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.service import Service
-from swarmpy.util.clock import Clock, Stopwatch
+from swarmpy.util.clock import Clock, ClockJumpDetector, Stopwatch
 from swarmpy.util.ids import RandomBytes, new_id
 
 POLL_INTERVAL_S: Final = 0.5
@@ -49,6 +49,7 @@ class HookRunner:
         self._random_bytes = random_bytes
         self._read_last_lines = read_last_lines
         self._grace_ends_s = clock.monotonic() + TAKEOVER_GRACE_S
+        self._jumps = ClockJumpDetector(clock)
         self._stopwatches: dict[str, tuple[HookRun, Stopwatch]] = {}  # of the running hooks, by service id
         self._inherited = {service.hook_run.job_id for service in store.view().all(SERVICES) if service.hook_run}
         self._awaiting_repair: set[str] = set()  # the services whose hooks wait until a node's program is repaired
@@ -79,7 +80,7 @@ class HookRunner:
         service = view.get(SERVICES, service_id)
         if service is None:
             return
-        if jobs.can_start(view, service, self._clock.now()):
+        if jobs.can_start(view, service, self._clock.now(), self._jumps.last_jump_at()):
             await self._store.update(partial(self._start, service_id))
         elif jobs.awaits_repair(view, service):
             self._awaiting_repair.add(service_id)

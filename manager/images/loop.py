@@ -21,7 +21,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.util.aio.cancellation import race
-from swarmpy.util.clock import Clock
+from swarmpy.util.clock import Clock, ClockJumpDetector
 
 POLL_INTERVAL_S: Final = 10.0
 """Services are polled instead of watched, because they change often and affect only when an image expires."""
@@ -39,6 +39,7 @@ class ImageReplicator:
         self._store, self._clock, self._hold = store, clock, hold
         self._copying: dict[str, str] = {}
         """The image that is being copied, by stack. A stack's images share layers, so only one is copied at a time."""
+        self._jumps = ClockJumpDetector(clock)
         self._copy_ended = asyncio.Event()
         self._retry_at_s: dict[str, float] = {}
         self._failed_at_s: dict[str, float] = {}
@@ -66,7 +67,8 @@ class ImageReplicator:
             # This leader is not copying the image, so any `new_holder` was left behind by an earlier leader.
             if image.id not in self._copying.values():
                 image = replace(image, new_holder="")
-            return plan.reconciled(view, image, is_used=image.id in uses_at(view), now_s=self._clock.now())
+            now_s, jumped_at = self._clock.now(), self._jumps.last_jump_at()
+            return plan.reconciled(view, image, is_used=image.id in uses_at(view), now_s=now_s, jumped_at=jumped_at)
 
         def write(tx: Transaction, image_id: str) -> None:
             if (image := tx.get(SWARM_IMAGES, image_id)) is None:

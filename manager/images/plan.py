@@ -72,10 +72,12 @@ def new_holders(view: StoreView, image: SwarmImage) -> list[Node]:
     return list(filter(helps, rank_nodes(view, image))) if any(map(helps, view.all(NODES))) else []
 
 
-def reconciled(view: StoreView, image: SwarmImage, *, is_used: bool, now_s: float) -> SwarmImage | None:
+def reconciled(
+    view: StoreView, image: SwarmImage, *, is_used: bool, now_s: float, jumped_at: float = 0.0
+) -> SwarmImage | None:
     """Return an image with its expiry updated and its removed or surplus holders dropped; None if it has expired."""
     expires_at = 0.0 if is_used else image.expires_at or now_s + UNUSED_GRACE_S
-    if expires_at and expires_at <= now_s:
+    if expires_at and max(expires_at, jumped_at and jumped_at + UNUSED_GRACE_S) <= now_s:
         return None
     kept = holders(view, image)
     settled = [node for node in kept if node.is_ready and not node.is_drained]

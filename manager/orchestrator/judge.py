@@ -513,7 +513,7 @@ def _once_steady(context: ServiceContext, bad: Finding, since: float, limit_s: f
 
     The time starts again whenever a service that this one may depend on restarts.
     """
-    due_at = max(since, context.excused_until) + limit_s
+    due_at = max(since, context.excused_until, context.jumped_at) + limit_s
     if context.excused_until >= context.now:
         return Finding(VerdictState.PENDING, due_at=context.now + _DEPENDENCY_POLL_INTERVAL_S)
     return bad if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)

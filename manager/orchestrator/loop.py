@@ -88,6 +88,7 @@ class Orchestrator:
         self._symptoms: dict[str, SymptomLog] = {}
         self._judged_at: dict[str, float] = {}
         self._task_states: dict[str, Counter[TaskState]] = {}  # of large services, when their judgment was postponed
+        self._jumps = ClockJumpDetector(clock)
         self._since = 0.0  # wall-clock time since which the clock has not jumped
 
     async def run(self) -> None:
@@ -322,7 +323,12 @@ class Orchestrator:
             stored = () if (verdict := service.current_verdict) is None else verdict.symptoms
             symptoms = self._symptoms[service.id] = SymptomLog(service.updated_at, stored)
         observations = Observations(
-            self._since, symptoms, self._is_silent, self._is_failing_requests, self._unsaved_files
+            self._since,
+            symptoms,
+            self._is_silent,
+            self._is_failing_requests,
+            self._unsaved_files,
+            self._jumps.last_jump_at(),
         )
         return ServiceContext(self._store.view, service, self._clock.now(), observations)
 

@@ -37,9 +37,11 @@ class NodeFacts:
         *,
         is_silent: Callable[[str], bool],
         is_failing_requests: Callable[[str], bool],
+        jumped_at: float,
     ) -> None:
         self._view, self._service, self._now, self._versions, self._data = view, service, now, versions, data
         self._is_silent, self._is_failing_requests = is_silent, is_failing_requests
+        self._jumped_at = jumped_at
         self._rulings: dict[tuple[str, TaskState, TaskState], FateDecision] = {}
 
     def get(self, node_id: str) -> Node | None:
@@ -177,7 +179,7 @@ class NodeFacts:
 
     def _rule_on(self, task: Task, node: Node | None) -> FateDecision:
         data = SlotData.NONE if node is None else self._data.slot_data(task)
-        ruling = rule_on_task(self._service, task, node, self._now, data=data)
+        ruling = rule_on_task(self._service, task, node, self._now, data=data, jumped_at=self._jumped_at)
         if ruling.fate is TaskFate.AWAITS_NETWORK and self._is_needed(task):
             return rule_on_task(self._service, task, node, self._now, data=data, is_needed=True)
         return ruling

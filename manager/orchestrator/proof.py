@@ -64,6 +64,7 @@ class VersionProof:
         now: float,
         *,
         since: float,
+        jumped_at: float,
         tasks: Callable[[], Iterable[Task]],
         lost_tasks: Callable[[], Iterable[Task]],
         slot_tasks: Callable[[SlotId], Sequence[Task]],
@@ -77,6 +78,7 @@ class VersionProof:
         Args:
             now: wall-clock seconds.
             since: when this leader began. Until the nodes have reported to it, a task that has crashed can look ready.
+            jumped_at: when the wall clock last jumped, or 0. A new version's tasks are monitored again from then on.
             tasks: returns the service's tasks, except those on nodes that are down.
             lost_tasks: returns the tasks that are about to be replaced because their nodes are lost.
             slot_tasks: returns the tasks of a slot, oldest first.
@@ -91,6 +93,7 @@ class VersionProof:
         self._is_previous, self._is_leaving, self._slot_tasks = is_previous, is_leaving, slot_tasks
         self._lost_tasks, self._is_silent = lost_tasks, is_silent
         self._is_needed = is_trying_new_version(service) or is_taking_over(service)
+        self._jumped_at = jumped_at if self._is_needed else 0.0
 
     @cached_property
     def served_ports(self) -> Set[TargetPort]:
@@ -281,5 +284,5 @@ class VersionProof:
 
         If `started_at` is implausible, count from the task's creation. Return 0 if that is far in the future too.
         """
-        times = (max(started_at, task.created_at), task.created_at)
+        times = (max(started_at, task.created_at, self._jumped_at), max(task.created_at, self._jumped_at))
         return next((at + duration_s for at in times if at <= self._now + duration_s), 0.0)

@@ -51,6 +51,7 @@ class Observations(NamedTuple):
         is_failing_requests: returns whether a service's reachable replicas are failing requests, by its id.
         unsaved_files: returns the data that a node's tasks have written outside their volumes, by the node's id;
             None if that is unknown, as just after an election.
+        jumped_at: when its wall clock last jumped, or 0. Waits that outlast a leader's term start again then.
     """
 
     since: float
@@ -58,6 +59,7 @@ class Observations(NamedTuple):
     is_silent: Callable[[str], bool]
     is_failing_requests: Callable[[str], bool]
     unsaved_files: UnsavedFilesLookup
+    jumped_at: float = 0.0
 
     @classmethod
     def none(cls, service: Service) -> Observations:
@@ -75,13 +77,20 @@ class ServiceContext:
 
     def __init__(self, view: Callable[[], StoreView], service: Service, now: float, observations: Observations) -> None:
         self._view, self.service, self.now = view, service, now
-        self.since, self.symptoms, self._is_silent, is_failing, self._unsaved_files = observations
+        self.since, self.symptoms, self._is_silent, is_failing, self._unsaved_files, self.jumped_at = observations
         self.stage = rollout_stage(service)
         self.is_job = service.spec.mode.kind.is_job
         self.versions = VersionFacts(view, service, self.stage)
         self.data = DataFacts(view, service, self.versions, self._unsaved_files)
         self.nodes = NodeFacts(
-            view, service, now, self.versions, self.data, is_silent=self._is_silent, is_failing_requests=is_failing
+            view,
+            service,
+            now,
+            self.versions,
+            self.data,
+            is_silent=self._is_silent,
+            is_failing_requests=is_failing,
+            jumped_at=self.jumped_at,
         )
 
     def tasks(self) -> Collection[Task]:
@@ -109,6 +118,7 @@ class ServiceContext:
             self.service,
             self.now,
             since=self.since,
+            jumped_at=self.jumped_at,
             tasks=lambda: (task for task in self.tasks() if not self.nodes.is_on_down_node(task)),
             lost_tasks=lambda: filter(lacks_replacement, self.tasks()),
             slot_tasks=self._slot_tasks,
@@ -122,7 +132,7 @@ class ServiceContext:
     @cached_property
     def excused_until(self) -> float:
         """The latest wall-clock time at which a dependency is known to have been restarting; 0 if none was."""
-        times = (restarting_until(peer, tasks, self.now) for peer, tasks in self._peers())
+        times = (restarting_until(peer, tasks, self.now, jumped_at=self.jumped_at) for peer, tasks in self._peers())
         return max([self.symptoms.excused_until, *times])
 
     @cached_property
@@ -148,7 +158,7 @@ class ServiceContext:
         Time under earlier leaders counts too.
         """
         since = self.service.release.since
-        return (since if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
+        return (max(since, self.jumped_at) if since <= self.now + JUMP_THRESHOLD_S else self.since) + duration_s
 
     def plan_restart(self, task: Task) -> RestartDecision | None:
         """Return the restart of a task that has exited on its own; None if the restart policy gives it none."""

@@ -74,7 +74,9 @@ class SymptomLog:
         return tuple(min(slots.values(), key=lambda symptom: symptom.since) for slots in kinds)
 
 
-def restarting_until(service: Service, tasks: Collection[Task], now: float, *, will_listen: bool = False) -> float:
+def restarting_until(
+    service: Service, tasks: Collection[Task], now: float, *, will_listen: bool = False, jumped_at: float = 0.0
+) -> float:
     """Return the latest time at which a service that others may depend on was restarting.
 
     That is when the service last came up, or `now` while it is starting. It is 0 if the service is failing, or is not a
@@ -84,6 +86,7 @@ def restarting_until(service: Service, tasks: Collection[Task], now: float, *, w
 
     Args:
         will_listen: expect a service without a health or readiness check to listen, even if none of its tasks has.
+        jumped_at: when the wall clock last jumped. The deadline of a starting task counts from then.
     """
     spec = service.spec
     will_listen = will_listen or (service.baseline is not None and service.baseline.has_listened)
@@ -103,7 +106,7 @@ def restarting_until(service: Service, tasks: Collection[Task], now: float, *, w
         and not task.pending_reason
         and task.status_reason not in (Reason.SMOKE_TEST_FAILED, Reason.LISTENS_ELSEWHERE)
         and not has_moved_to_loopback(service, task)
-        and now < task.created_at + progress_deadline_s(service)
+        and now < max(task.created_at, jumped_at) + progress_deadline_s(service)
         for task in wanted
     )
     return now if is_starting or any(task.awaits_program for task in tasks) else 0.0

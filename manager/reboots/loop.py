@@ -20,7 +20,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import NodeReboot
-from swarmpy.util.clock import Clock
+from swarmpy.util.clock import Clock, ClockJumpDetector
 
 POLL_INTERVAL_S: Final = 0.5
 _log: Final = structlog.get_logger()
@@ -38,7 +38,7 @@ class RebootRunner:
         self, store: Store, raft: RaftGroup, clock: Clock, send_order: Callable[[str, str], Awaitable[str]]
     ) -> None:
         self._store, self._raft, self._clock, self._send_order = store, raft, clock, send_order
-        self._started_at = clock.now()
+        self._started_at, self._jumps = clock.now(), ClockJumpDetector(clock)
         self._accepted: tuple[str, int] | None = None
 
     async def run(self) -> None:
@@ -64,7 +64,8 @@ class RebootRunner:
         await self._clock.sleep(POLL_INTERVAL_S)
 
     def _plan(self, view: StoreView) -> plan.Action | None:
-        return plan.next_action(view, self._raft.status(), self._clock.now(), self._started_at)
+        now_s, since = self._clock.now(), self._jumps.last_jump_at() or self._started_at
+        return plan.next_action(view, self._raft.status(), now_s, since)
 
     def _advance(self, tx: Transaction) -> bool:
         """Plan the next reboot step again inside the transaction and store it, so that no other write comes between."""

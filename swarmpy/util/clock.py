@@ -46,11 +46,23 @@ class ClockJumpDetector:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._offset_s = self._measure_offset_s()
+        self._jumped_at = 0.0
 
     def has_jumped(self) -> bool:
         """Return whether the wall clock has jumped by more than `JUMP_THRESHOLD_S` since the last call."""
         before_s, self._offset_s = self._offset_s, self._measure_offset_s()
-        return abs(self._offset_s - before_s) > JUMP_THRESHOLD_S
+        has_jumped = abs(self._offset_s - before_s) > JUMP_THRESHOLD_S
+        if has_jumped:
+            self._jumped_at = self._clock.now()
+        return has_jumped
+
+    def last_jump_at(self) -> float:
+        """Return the wall-clock time at which the latest jump was noticed, which may be now; 0 if there was none.
+
+        A wait that is measured from a stored wall-clock time starts again at this time, so that no jump ends it early.
+        """
+        self.has_jumped()
+        return self._jumped_at
 
     def _measure_offset_s(self) -> float:
         return self._clock.now() - self._clock.monotonic()

@@ -118,6 +118,20 @@ async def test_cli_waits_until_a_job_completes_or_fails(swarm: Swarm) -> None:
         await swarm.remove(name)
 
 
+async def test_a_timeout_stops_a_job_that_hangs(swarm: Swarm) -> None:
+    cli = swarm.manager.cli
+    job = ("service", "create", "--process", "-e", "PATH=/usr/bin:/bin", "--mode", "replicated-job", "--name", "hangs")
+    failed = await cli(*job, "--job-timeout", "2s", "sleep", "86400", check=False)
+    assert failed.status == 1 and "job hangs, run 1: did not finish within its timeout of 2s" in failed.err
+
+    async def has_stopped() -> bool:
+        return all(task.state.is_stopped for task in await swarm.tasks("hangs"))
+
+    await swarm.until(has_stopped, what="its task has stopped")
+    assert "service hangs failed in run 1" in (await cli("alert", "issues", check=False)).out
+    await swarm.remove("hangs")
+
+
 async def test_schedule_continues_after_a_manager_restart(swarm: Swarm) -> None:
     before = (await swarm.client.services.get("tick")).service.runs
     swarm.manager.kill("manager")

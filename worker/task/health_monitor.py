@@ -141,7 +141,7 @@ class HealthMonitor:
             result, now_s = await self._check_health(tracked, check, runner), clock.monotonic()
             recovery_s = recovery_time_s(tracked.assignment.health, tracked.status.missed_deadlines, allowed_s)
             is_recovering = not health.has_passed and now_s < started_s + recovery_s
-            is_recovering = is_recovering or tracked.is_in_first_start(clock.now())
+            is_recovering = is_recovering or tracked.is_in_first_start(clock)
             health.missing = await self._assess_missing(tracked, result, allowed_s, is_recovering=is_recovering)
             machine.is_lenient = is_recovering or health.missing is not None
             machine.record(result, now_s)

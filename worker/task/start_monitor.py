@@ -83,7 +83,8 @@ class StartMonitor:
                 )
                 progress = await asyncio.to_thread(self._records.advance, names, task.id, StartObservations())
                 tracked.first_start.has_new_data = progress.has_new_data
-                tracked.first_start.until = self._clock.now() + task.first_start_s if progress.unfinished else 0.0
+                until = self._clock.now() + task.first_start_s if progress.unfinished else 0.0
+                tracked.first_start.set_deadline(self._clock, until)
                 await self.refresh(tracked)
         return bool(tracked.first_start.until or tracked.first_start.half_initialized)
 
@@ -130,19 +131,19 @@ class StartMonitor:
             with _logging_errors(tracked):
                 listens, ports = await self._find_listeners(tracked)
                 progress = await self._advance(tracked, listens=listens) if is_first else FirstStartProgress()
-                is_first, is_in_time = bool(progress.unfinished), self._clock.now() < tracked.first_start.until
+                is_first, is_in_time = bool(progress.unfinished), tracked.first_start.is_in_time(self._clock)
                 status, is_initializing = tracked.status, progress.has_database and is_in_time
                 known = status.has_listened, status.listening_ports, status.is_initializing
                 if (listens, ports, is_initializing) != known and not status.state.is_stopped:
                     publish(tracked, has_listened=listens, listening_ports=ports, is_initializing=is_initializing)
-            is_urgent = is_first and self._clock.now() < tracked.first_start.until
+            is_urgent = is_first and tracked.first_start.is_in_time(self._clock)
             by_age_s = 0.0 if is_urgent else _INTERVAL_PER_AGE * (self._clock.monotonic() - started_s)
             interval_s = min(2 * interval_s, max(by_age_s, MAX_FIRST_START_INTERVAL_S), MAX_INTERVAL_S)
 
     async def _advance(self, tracked: TrackedTask, *, listens: bool) -> FirstStartProgress:
         status = tracked.status
         # A database with only a Unix socket never listens on a port, so being ready at the deadline counts as success.
-        has_lasted = status.ready and not status.closed_ports and self._clock.now() >= tracked.first_start.until
+        has_lasted = status.ready and not status.closed_ports and not tracked.first_start.is_in_time(self._clock)
         seen = StartObservations(has_succeeded=listens or has_lasted, was_ready=status.ready)
         progress = await asyncio.to_thread(self._records.advance, self._volumes(tracked), tracked.id, seen)
         tracked.first_start.has_new_data = tracked.first_start.has_new_data or progress.has_new_data

@@ -15,6 +15,7 @@ from swarmpy.model.states import FileFate, Runtime, TaskState, enum_name
 from swarmpy.model.workload.health_policy import UNCHECKED_TRAFFIC_AFTER_S, HealthDecision, MissingProgramDecision
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
+from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.timers import Timer
 from swarmpy.worker.executor.protocol import TaskExitResult
@@ -33,6 +34,16 @@ class FirstStartState:
     half_initialized: tuple[str, ...] = ()
     unused_volumes: frozenset[str] = frozenset()  # its volumes that were new before it was prepared
     is_observed: bool = False
+    until_s: float | None = None  # the deadline on the monotonic clock; unknown at first after a worker's restart
+
+    def set_deadline(self, clock: Clock, until: float) -> None:
+        self.until, self.until_s = until, clock.monotonic() + until - clock.now()
+
+    def is_in_time(self, clock: Clock) -> bool:
+        """Return whether the deadline is still ahead. A jump of the wall clock does not move it."""
+        if self.until_s is None:
+            self.set_deadline(clock, self.until)
+        return bool(self.until and self.until_s is not None and clock.monotonic() < self.until_s)
 
 
 class RestartPhase(enum.Enum):
@@ -136,13 +147,13 @@ class TrackedTask:
         is_stopped_by_user = self.restart.request is UserRequest.STOP
         return self.restart.pending is not None and not (self.acknowledged or self.is_withdrawn or is_stopped_by_user)
 
-    def is_in_first_start(self, now: float) -> bool:
+    def is_in_first_start(self, clock: Clock) -> bool:
         """Return whether the task is still initializing a new volume.
 
         A failed health check must not count then, because killing the task would leave the data half initialized.
         """
         is_unfinished = not self.health.has_passed or self.status.is_initializing
-        return self.first_start.has_new_data and is_unfinished and now < self.first_start.until
+        return self.first_start.has_new_data and is_unfinished and self.first_start.is_in_time(clock)
 
     def begin_next_run(self) -> None:
         """Forget what was known about the exited process, so that the state machine starts another."""

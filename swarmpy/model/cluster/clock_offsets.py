@@ -1,4 +1,4 @@
-"""Limits on clock skew, and its description in messages."""
+"""Wrong clocks: limits on skew, its description in messages, and waits across a jump."""
 
 from typing import Final
 
@@ -16,3 +16,11 @@ CLOCK_FIX: Final = "check both with `timedatectl`, and run `timedatectl set-ntp 
 def describe_offset(offset_s: float) -> str:
     """Return a text such as `2 hours ahead of`, to stand between the names of two clocks."""
     return f"{human_duration(abs(offset_s)).lower()} {'ahead of' if offset_s > 0 else 'behind'}"
+
+
+def wait_start(started_at: float, jumped_at: float, now: float) -> float:
+    """Return when a wait began: at the stored time `started_at`, or at the clock's last jump if that came later.
+
+    `jumped_at` is 0 if the clock has not jumped. After a jump back, `started_at` may be in the future.
+    """
+    return jumped_at if jumped_at and not jumped_at <= started_at <= now else started_at

@@ -20,7 +20,8 @@ import enum
 import math
 from typing import Final, NamedTuple
 
-from swarmpy.model.cluster.node import AbsenceCause, Node, NodeAbsence
+from swarmpy.model.cluster.clock_offsets import wait_start
+from swarmpy.model.cluster.node import AbsenceCause, Node
 from swarmpy.model.old_formats import node_absence
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.service import Service
@@ -100,6 +101,7 @@ def rule_on_task(
     *,
     data: SlotData = SlotData.NONE,
     is_needed: bool = False,
+    jumped_at: float = 0.0,
 ) -> FateDecision:
     """Decide whether the swarm waits for a task or replaces it, given the state of the task's node.
 
@@ -109,6 +111,7 @@ def rule_on_task(
         node: the task's node; None if that was removed.
         now: the Unix time.
         is_needed: the service needs this replica: its other replicas are all unreachable, or are failing requests.
+        jumped_at: when the caller's wall clock last jumped, or 0. The wait for the node starts again then.
     """
     if not task.node_id:
         return UNAFFECTED
@@ -122,10 +125,11 @@ def rule_on_task(
         return FateDecision(TaskFate.AWAITS_DATA if data is SlotData.REQUIRED else TaskFate.LOST)
     if not _may_run(task, node):
         return FateDecision(TaskFate.REPLACEABLE)
+    since = wait_start(absence.since, jumped_at, now)
     if service.spec.mode.kind.is_job:
-        return _wait(TaskFate.AWAITS_RESULT, absence, JOB_WAIT_S, now)
+        return _wait(TaskFate.AWAITS_RESULT, since, JOB_WAIT_S, now)
     if task.is_wanted and absence.cause is AbsenceCause.NETWORK and not is_needed:
-        return _wait(TaskFate.AWAITS_NETWORK, absence, NETWORK_WAIT_S, now)
+        return _wait(TaskFate.AWAITS_NETWORK, since, NETWORK_WAIT_S, now)
     return FateDecision(TaskFate.REPLACEABLE)
 
 
@@ -137,9 +141,9 @@ def _may_run(task: Task, node: Node) -> bool:
     return task.occupies_node and task.desired_state is not TaskState.READY and may_run_tasks(node)
 
 
-def _wait(fate: TaskFate, absence: NodeAbsence, duration_s: float, now: float) -> FateDecision:
+def _wait(fate: TaskFate, since: float, duration_s: float, now: float) -> FateDecision:
     """Return `fate` until the node has been down for `duration_s`. Setting the clock back at most doubles the wait."""
-    until = absence.since + duration_s
-    if absence.since - duration_s < now < until:
+    until = since + duration_s
+    if since - duration_s < now < until:
         return FateDecision(fate, until)
     return FateDecision(TaskFate.REPLACEABLE)

@@ -317,12 +317,13 @@ async def test_only_images_that_no_version_needs_expire():
         assert len(swarm.image_ids()) == 4
         swarm.clock.shift_wall_clock(plan.NEW_IMAGE_GRACE_S)
         await swarm.clock.advance(POLL_INTERVAL_S)
+        assert len(swarm.image_ids()) == 4, "a jump of the clock alone deletes nothing"
+        await swarm.clock.advance(plan.UNUSED_GRACE_S + POLL_INTERVAL_S)
         assert swarm.image_ids() == {earlier, current}
         await swarm.remove_service(service_id)
         await swarm.clock.advance(POLL_INTERVAL_S)
         assert swarm.image_ids() == {earlier, current}
-        swarm.clock.shift_wall_clock(plan.UNUSED_GRACE_S)
-        await swarm.clock.advance(POLL_INTERVAL_S)
+        await swarm.clock.advance(plan.UNUSED_GRACE_S + POLL_INTERVAL_S)
         assert not swarm.image_ids()
 
 
