@@ -180,6 +180,22 @@ async def test_the_next_run_starts_once_a_timed_out_task_has_stopped(world):
 
 
 @scenario
+async def test_runs_never_overlap_after_an_extra_run_a_change_or_an_election(world):
+    jobs = Jobs(world)
+    await jobs.create("report", EVERY_MINUTE, "tools", "sleep", "400")
+    await jobs.cli("restart", "-d", "report")
+    await jobs.wait(70)
+    (process,) = jobs.running("report")
+    await jobs.until_due_in("report", 1)
+    await jobs.cli("update", "-d", "--env-add", "A=1", "--label-add", "b=2", "report")
+    await world.cluster.stop_leader()
+    await world.cluster.wait(130)
+    await world.cluster.elect_leader()
+    await jobs.wait(70)
+    assert (jobs.running("report"), world.cluster.service("report").iteration) == ([process], 1)
+
+
+@scenario
 async def test_no_rollback_runs_a_scheduled_job(world):
     jobs = Jobs(world)
     await jobs.create("report", YEARLY, *QUICK)

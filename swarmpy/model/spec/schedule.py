@@ -48,7 +48,8 @@ def next_run_after(schedule: Schedule, now_s: float) -> float:
         raise invalid(f"{schedule.cron!r} is not a valid schedule: {_SYNTAX_HINT}")
     start = datetime.fromtimestamp(now_s, load_timezone(schedule.timezone))
     try:
-        return next(CronSim(text, start)).timestamp()
+        # In the hour that repeats when daylight saving time ends, CronSim also yields times of its first pass.
+        return next(at.timestamp() for at in CronSim(text, start) if at.timestamp() > now_s)
     except StopIteration:
         raise invalid(f"the schedule {schedule.cron!r} never runs: that date does not exist") from None
     except CronSimError as error:

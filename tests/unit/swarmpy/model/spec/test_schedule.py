@@ -26,6 +26,8 @@ def at(text: str) -> float:
         ("0 2 * * MON", BERLIN, "2026-07-01T00:00:00", "2026-07-06T00:00:00"),
         ("0 0 29 2 *", "", "2026-01-01T00:00:00", "2028-02-29T00:00:00"),
         ("30 2 * * *", BERLIN, "2026-03-28T12:00:00", "2026-03-29T01:00:00"),  # the clocks skip 2:30 there
+        ("30 2 * * *", BERLIN, "2026-10-25T01:10:00", "2026-10-26T01:30:00"),  # it is 2:10 for the second time
+        ("*/5 * * * *", BERLIN, "2026-10-25T01:10:00", "2026-10-25T01:15:00"),
     ],
 )
 def test_next_run_follows_cron_in_the_time_zone(cron: str, zone: str, now: str, wanted: str) -> None:
