@@ -4,9 +4,12 @@ import pytest
 
 from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.policy import IssueTimers
-from swarmpy.model.states import RunState
+from swarmpy.model.spec.service_spec import Schedule, ServiceMode
+from swarmpy.model.states import ModeKind, RunState
 from swarmpy.model.workload.job import RunSummary
 from tests.sim.production.shop import scenario
+from tests.sim.production.stack_releases import Releases, service
+from tests.sim.production.stacks import without_check
 from tests.sim.production.terminal import run_command
 
 EVERY_MINUTE, YEARLY = "* * * * *", "0 0 31 12 *"
@@ -210,6 +213,26 @@ async def test_no_rollback_runs_a_scheduled_job(world):
         await jobs.cli("rollback", "-d", *arguments, "report")
         report = world.cluster.service("report")
         assert (report.iteration, report.spec.task.container.image.partition("@")[0]) == (4, image)
+
+
+@pytest.mark.parametrize("is_automatic", [False, True], ids=["stack rollback", "failed deploy"])
+@scenario
+async def test_no_undo_of_a_deploy_runs_a_scheduled_job(world, is_automatic):
+    jobs, app = Jobs(world), Releases(world.cluster)
+    await app.use_safe_defaults()
+    mode = ServiceMode(ModeKind.REPLICATED_JOB, total_completions=1, schedule=Schedule(YEARLY))
+    old, new = (without_check(service("report", number, fate="-quits", mode=mode)) for number in (1, 2))
+    name = old.spec.name
+    await app.deploy(old, service("web", 1))
+    await jobs.cli("restart", "-d", name)
+    await app.start(new, service("web", 2, fate="-crash" if is_automatic else ""))
+    assert await world.cluster.wait_until(lambda: app.numbers["report"] == 2, 30)
+    await jobs.cli("restart", "-d", name)
+    await app.finish()
+    if not is_automatic:
+        result = await run_command(world.cluster, "stack", "rollback", "-d", world.cluster.service(name).stack)
+        assert result.status == 0, result
+    assert (app.numbers["report"], world.cluster.service(name).iteration) == (1, 2)
 
 
 @scenario
