@@ -227,6 +227,13 @@ async def test_force_new_cluster_on_existing_swarm(api: Api, cluster: FakeCluste
     assert asked == [("ForceNewCluster", "10.0.0.9"), ("Init", "10.0.0.9")]
 
 
+async def test_init_neither_requests_nor_declines_the_mesh(api: Api, cluster: FakeCluster) -> None:
+    cluster.info.ClearField("cluster_id")
+    assert (await api("POST /swarm/init", AdvertiseAddr="10.0.0.9"))[0] == 200
+    (request,) = [request for call, request in cluster.calls if call == "Init"]
+    assert (request.HasField("use_mesh"), request.spec.HasField("mesh")) == (False, False)
+
+
 async def test_force_new_cluster_on_sole_manager_only_updates_settings(api: Api, cluster: FakeCluster) -> None:
     """Ansible asks for that in each run of a task with `force: true`, and for settings."""
     words: dict[str, Any] = {"ForceNewCluster": True, "Spec": {"EncryptionConfig": {"AutoLockManagers": True}}}
