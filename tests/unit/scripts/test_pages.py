@@ -10,7 +10,7 @@ from tests.e2e.test_docs_commands import PAGES
 from tests.e2e.test_guide import PAGES as GUIDE_PAGES
 from tests.support.pages import blocks, commands, pages
 
-NOT_RUN = 180
+NOT_RUN = 179
 """Commands that no test types. Each has its reason above it; another one needs a good one, too."""
 
 PAGE = """
@@ -41,7 +41,6 @@ def test_a_mark_for_nothing_is_a_fault() -> None:
 def test_every_page_with_commands_is_typed() -> None:
     typed = {page for page in pages() if any(not command.not_run for command in commands(page))}
     assert typed == {
-        "README.md",
         *(f"docs/guide/{page}.md" for page in (*GUIDE_PAGES, "from-compose", "whole-server", "ci")),
         *(f"docs/reference/{page}.md" for page in (*PAGES, "alerts", "email-alerts", "recovery", "managers")),
         "docs/reference/restores.md",

@@ -1,4 +1,4 @@
-"""The README's quick start, pasted into a shell in one go."""
+"""The contributor's quick start, pasted into a shell in one go."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables", "curl")]
 
 
 def test_quick_start_runs_a_service(tmp_path: Path) -> None:
-    block = next(block for block in blocks("README.md") if "swarmpyd --addr" in block.text)
+    block = next(block for block in blocks("CONTRIBUTING.md") if "swarmpyd --addr" in block.text)
     pasted = "".join(f"{command.text}\n" for command in block.commands())
     folder = tmp_path / "swarmpy"
     folder.mkdir()
