@@ -29,7 +29,7 @@ COMMAND_LINES = (
     + """
     --name web --label a=b --replicas 3 --endpoint-mode dnsrr --expose 81 --network name=back,alias=www
     --publish published=53,target=5353,protocol=udp,mode=host,name=dns
-    --publish 127.0.0.1:8080:80,protocol=http,proxy-protocol=v2
+    --publish 127.0.0.1:8080:80,protocol=http,proxy-protocol=v2,allow=private
     --entrypoint serve --env A=b --workdir /srv --user 1 --group 2 --hostname www --container-label a=b --tty --init
     --read-only --stop-signal SIGINT --stop-grace-period 3s --drain-timeout 2s --host db:10.0.0.1 --dns 10.0.0.2
     --dns-search lan --dns-option ndots:2 --cap-add NET_ADMIN --cap-drop CHOWN --sysctl net.core.somaxconn=9
@@ -82,7 +82,8 @@ services:
      secrets: [{source: key, target: k, uid: "1", gid: "2", mode: 0400}], networks: {back: {aliases: [www]}},
      configs: [{source: site, target: /s, uid: "1", gid: "2", mode: 0400}],
      shm_size: 1m, logging: {driver: local, options: {max-size: 1m}},
-     ports: [{published: 8080, target: 80, host_ip: 127.0.0.1, app_protocol: http, x-proxy-protocol: v2, name: www}],
+     ports: [{published: 8080, target: 80, host_ip: 127.0.0.1, app_protocol: http, x-proxy-protocol: v2, name: www,
+              x-allow: [private]}],
      x-swarmpy: {
        readiness: *check, drain_timeout: 2s, placement_strategy: binpack, volume_affinity: require,
        routes: [{host: a.example, path: /api, port: 81, tls: "secret:key", strip_prefix: true, redirect_from: b.example,

@@ -9,7 +9,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 from functools import cached_property, partial
-from ipaddress import IPv4Address
+from ipaddress import IPv4Address, ip_address
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -40,14 +40,19 @@ from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.instance import read_containerd_instance
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
+from swarmpy.worker.dataplane.port_access import GUARDED_PORTS_FILE
+from swarmpy.worker.dataplane.store import load_endpoints
 from swarmpy.worker.dataplane.task_dns_client import TaskDnsClient
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.cgroups import find_cgroup_mounts, find_hierarchies
 from swarmpy.worker.executor.directories import TaskDirectories
+from swarmpy.worker.executor.plan import has_own_network
 from swarmpy.worker.executor.ports import PortPool, parse_ephemeral_range
 from swarmpy.worker.executor.process import ProcessExecutor
 from swarmpy.worker.executor.protocol import Executor
 from swarmpy.worker.executor.task_host_connection import TaskHostConnection
+from swarmpy.worker.firewall.guard import PortGuard
+from swarmpy.worker.firewall.guard_plan import LocalTask
 from swarmpy.worker.host_faults.disk import NodeDisks, probes_for
 from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.host_faults.table import node_programs
@@ -89,6 +94,7 @@ from swarmpy.worker.volume.expiry import delete_expired_volumes
 
 if TYPE_CHECKING:
     from swarmpy.model.cluster.firewall import FirewallSettings
+    from swarmpy.model.workload.task import TaskStatus
     from swarmpy.security.identity import Identity
     from swarmpy.worker.assignments import Assignment
     from swarmpy.worker.executor.container.components import ContainerSubsystem
@@ -159,6 +165,7 @@ class TaskRuntime:
         self.ports = self._make_port_pool()
         records = ContainerRecordStore(node_env.state_dir / "worker" / "containers")
         self.runner = self._make_runner(self._make_executors(), records)
+        self.guard = self._make_guard()
         self.logs.is_confined = self.runner.is_confined
         self.runner.operations.resources.set_available(self._resources)
         self.api = self._make_api(records)
@@ -263,6 +270,8 @@ class TaskRuntime:
                 if is_system_service(proc.read(os.getpid(), "cgroup").decode(errors="replace")):
                     group.create_task(self.programs.keep_packages())
                 group.create_task(self.runner.run())
+                if self.guard is not None:
+                    group.create_task(self.guard.run())
                 group.create_task(self.mesh.run(None if self.networks is None else self.networks.set_mesh))
                 scan = partial(self.runner.report_oom_kills, self.cgroups.oom_kills)
                 group.create_task(watch_oom_kills(self._clock, self.runner.has_tasks, scan))
@@ -300,11 +309,14 @@ class TaskRuntime:
     @property
     def kernel_tables(self) -> tuple[KernelEndpointState, ...]:
         """The kernel tables that are kept in sync with the cluster's endpoints."""
+        guard = () if self.guard is None else (self.guard,)
         if self.networks is None:
             # A node with an IPv6 data address has no task networks yet. Keep the mesh in sync anyway, because the mesh
             # can give the node an IPv4 address.
-            return () if networking_unsupported_reason() else (self.mesh,)
-        return tuple(t for t in (self.mesh, self.networks.kernel_sync, self.networks.publishing) if t is not None)
+            return () if networking_unsupported_reason() else (self.mesh, *guard)
+        return tuple(
+            t for t in (self.mesh, *guard, self.networks.kernel_sync, self.networks.publishing) if t is not None
+        )
 
     def set_network_keys(self, ring: KeyRing) -> None:
         """Install the cluster's keys for encrypted networks in the kernel."""
@@ -358,7 +370,31 @@ class TaskRuntime:
             starts=self._make_start_monitor(),
             own_files=None if self.containers is None else self.containers.own_files,
             contact=ManagerContact(self._clock, self._node_env.state_dir / "run"),
+            guard_ports=self._guard_ports,
         )
+
+    def _make_guard(self) -> PortGuard | None:
+        """Return the guard of the node's ports; None without root, or if other machines cannot reach the node."""
+        if networking_unsupported_reason() or ip_address(self._node_env.data_addr).is_loopback:
+            return None
+
+        def tasks() -> Iterator[LocalTask]:
+            rows = self.runner.service_tasks().values()
+            return (_local_task(task, status) for task, status in rows if not status.state.is_stopped)
+
+        state_dir = self._node_env.state_dir
+        saved, passes_ufw = load_endpoints(state_dir), self._publish_driver != NFTABLES
+        record = state_dir / "run" / GUARDED_PORTS_FILE
+        return PortGuard(
+            node_key(state_dir), record, saved, tasks, self.runner.recovered, self._clock, passes_ufw=passes_ufw
+        )
+
+    async def _guard_ports(self, task: Assignment, status: TaskStatus) -> None:
+        if self.guard is not None:
+            await self.guard.before_start(_local_task(task, status))
+
+    async def _enforce_guard(self) -> bool:
+        return self.guard is None or await self.guard.enforce()
 
     def _make_start_monitor(self) -> StartMonitor | None:
         if self.containers is None:
@@ -429,7 +465,10 @@ class TaskRuntime:
         return (
             *self.programs.warnings(),
             *(() if self.networks is None else self.networks.problems),
-            *filter(None, [apparmor, self.hostname.problem, self.mesh.problem]),
+            *filter(
+                None,
+                [apparmor, self.hostname.problem, self.mesh.problem, "" if self.guard is None else self.guard.problem],
+            ),
         )
 
     def _load_local_networks(self) -> LocalNetworks:
@@ -460,6 +499,8 @@ class TaskRuntime:
             gateways=tuple if local is None else local.gateways,
             parent_of=no_macvlan_parent if local is None else local.parent_interface,
             mesh=self.mesh.layout,
+            saved_endpoints=partial(load_endpoints, state_dir),
+            enforce_guard=self._enforce_guard,
         )
 
     def _uses_nftables_for_ports(self) -> bool:
@@ -582,6 +623,11 @@ class TaskRuntime:
 
     async def _connect_task_host(self, on_exit: Callable[[TaskExit], None]) -> TaskHostClient:
         return await TaskHostClient.connect(task_host_socket(self._node_env.state_dir), on_exit)
+
+
+def _local_task(task: Assignment, status: TaskStatus) -> LocalTask:
+    is_plain_process = task.version.task.runtime is Runtime.PROCESS and not has_own_network(task)
+    return LocalTask(task.id, task.service_id, status.host_ports, is_plain_process)
 
 
 def node_key(state_dir: Path) -> str:

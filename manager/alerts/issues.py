@@ -21,6 +21,7 @@ from swarmpy.manager.alerts.halt import halt_issue
 from swarmpy.manager.alerts.jobs import find_job_issues
 from swarmpy.manager.alerts.mesh import mesh_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
+from swarmpy.manager.alerts.open_ports import open_port_issues
 from swarmpy.manager.alerts.operations import operation_issues
 from swarmpy.manager.alerts.outages import (
     OUTAGE_CONDITIONS,
@@ -196,6 +197,7 @@ def _stored_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
     """Yield the issues that follow from stored rows alone, without any node's report."""
     yield from (*adoption_issues(view), *subnet_issues(view), *clone_issues(view), *deploy_issues(view))
     yield from (*backup_issues(view, now), *image_issues(view), *token_issues(view, now), *mesh_issues(view, now))
+    yield from open_port_issues(view)
     yield from protection_issues(view)  # COMPAT(0.10.0)
 
 

@@ -114,6 +114,7 @@ def _allocate_port(port: PortSpec, old: Endpoint, pools: EndpointPools, undo: li
         name=port.name,
         address=port.address if port.publish else "",
         proxy_protocol=port.proxy_protocol,
+        allow=port.allow,
     )
 
 

@@ -14,6 +14,7 @@ from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.api.route_limits import check_deploy_routes
+from swarmpy.manager.policy.port_access import port_notes
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, VOLUME_TRANSFERS, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
@@ -71,6 +72,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         if not needs:
             visible = view if caller.is_admin else FilteredView(view, caller)
             response.notes.extend([*notes, *gathering_notes(view, spec, None if before is None else before.spec)])
+            response.notes.extend(port_notes(view, before, spec, has_file=bool(stack)))
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
             response.notes.extend(
                 renamed_stack_notes(visible, spec, view.all(VOLUME_TRANSFERS)) if before is None else ()

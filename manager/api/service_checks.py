@@ -11,6 +11,8 @@ from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
+from swarmpy.manager.policy.port_access import unguarded_port_warnings
+from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
@@ -154,13 +156,14 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
         )
     named = view.find(SERVICES, "name", spec.name)
     before = next((service.previous_spec if service.spec == spec else service.spec for service in named), None)
-    warnings += spec_warnings(view, spec, before)
+    warnings += (*spec_warnings(view, spec, before), *unguarded_port_warnings(view, spec))
     return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec), *_firewall_warnings(view, spec)]
 
 
 def _firewall_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """COMPAT(0.10.0): until the upgrade is finalized, only ufw closes database ports."""
     cluster = find_cluster(view)
-    for port in spec.endpoint.ports if cluster and cluster.spec.firewall else ():
+    for port in spec.endpoint.ports if cluster and cluster.spec.firewall and awaits_finalization(view) else ():
         if not (port.publish and exposes_database(port)):
             continue
         if port.mode is PublishMode.HOST:

@@ -40,6 +40,7 @@ from swarmpy.manager.policy.history import (
     earlier_versions,
     inherited_source,
 )
+from swarmpy.manager.policy.port_access import next_port_rules, port_notes, with_restored_port_rules
 from swarmpy.manager.policy.route_handovers import ports_to_keep
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
@@ -121,7 +122,8 @@ def create_service(
     tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, mounted, target_ports(wanted), auth, now_s))
     service = record_sent_directories(tx, service)
     origin = VersionOrigin(user=current_caller().user, source=options.source)
-    service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline)
+    rules = next_port_rules(tx, None, wanted)
+    service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline, port_rules=rules)
     record_deploy(tx, deploy_id, None, service, now_s)
     return tx.create(SERVICES, update_job_runs(tx, service)), warnings
 
@@ -139,11 +141,12 @@ def update_service(
     check_credentials(wanted, auth)
     check_feature_levels(tx, wanted)
     resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
-    warnings = _notes(tx, resolved, service.spec, deploy_id)
+    warnings = _notes(tx, resolved, service, deploy_id)
     warnings += _check_update(tx, service, without_overlap(tx, resolved), options, now_s)
     if options.take_routes:
         _release_routes(tx, resolved, deploy_id, now_s)
-    replaced = replace_spec(tx, service, resolved, auth, now_s, source=options.source)
+    guarded = msgspec.structs.replace(service, port_rules=next_port_rules(tx, service, without_overlap(tx, resolved)))
+    replaced = replace_spec(tx, guarded, resolved, auth, now_s, source=options.source)
     if deploy_id:
         record_deploy(tx, deploy_id, service, replaced, now_s)
     else:
@@ -202,13 +205,18 @@ def restore_spec(
     check_ports(tx, resolved, service.id)  # before any write, since `stack rollback` then tries another service first
     _release_routes(tx, resolved, "", now_s)
     offer_routes(tx, service, resolved, specs_before_latest_deploy(tx, service.stack))
-    replaced = replace_spec(tx, service, resolved, auth, now_s, restored_from)
+    replaced = replace_spec(
+        tx, with_restored_port_rules(tx, service, restored_from), resolved, auth, now_s, restored_from
+    )
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
 
-def _notes(tx: Transaction, spec: ServiceSpec, before: ServiceSpec | None, deploy_id: str) -> list[str]:
-    """Return what the managers decide for the service's data. A deploy has had these notes from its dry run."""
-    return [] if deploy_id else [*overlap_notes(tx, spec), *gathering_notes(tx, spec, before)]
+def _notes(tx: Transaction, spec: ServiceSpec, service: Service | None, deploy_id: str) -> list[str]:
+    """Return what the managers decide for the service's data and ports. A deploy has these notes from its dry run."""
+    if deploy_id:
+        return []
+    notes = [*overlap_notes(tx, spec), *gathering_notes(tx, spec, None if service is None else service.spec)]
+    return [*notes, *port_notes(tx, service, without_overlap(tx, spec))]
 
 
 def _check_update(

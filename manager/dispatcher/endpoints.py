@@ -18,7 +18,10 @@ from swarmpy.manager.policy.rollout_traffic import is_under_analysis, rollout_ba
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.model import features
+from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
+from swarmpy.model.deploys.port_rules import served_ports
 from swarmpy.model.networking.endpoints import (
     ENCODER,
     Backend,
@@ -39,6 +42,7 @@ from swarmpy.model.workload.network_rows import to_network_row
 from swarmpy.model.workload.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.util.addresses import is_ip_address, is_private_address
 
 MAX_HISTORY_UPDATES: Final = 256
 MAX_HISTORY_BYTES: Final = 16 * 1024 * 1024
@@ -56,7 +60,7 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         service_id=service.id,
         name=service.name,
         vip_index=service.endpoint.vip_index,
-        ports=service.endpoint.ports,
+        ports=served_ports(service),
         stack=service.stack,
         dnsrr=service.spec.endpoint.mode is EndpointMode.DNSRR,
         networks=tuple(
@@ -74,6 +78,7 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         is_updating=is_rolling_out(service),
         # A readiness check may choose a primary, for which a replica must not mistake itself.
         reaches_itself=readiness is None or readiness.test[:1] in ((), ("NONE",)),
+        masks_clients=service.masks_clients,
     )
 
 
@@ -129,7 +134,7 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
     )
 
 
-def node_address(node: Node | None) -> NodeAddress | None:
+def node_address(node: Node | None, cluster: Cluster | None) -> NodeAddress | None:
     """Return a node's data address; None if the node is gone or has none that other nodes may use."""
     if node is None:
         return None
@@ -139,6 +144,8 @@ def node_address(node: Node | None) -> NodeAddress | None:
         return None
     is_down = node.is_down
     ipv6 = [text for text in node.description.addresses if ":" in text and text != "::1"]
+    others = filter(is_ip_address, dict.fromkeys((node.observed_addr, *node.own_addresses)))
+    public = [text for text in others if ":" not in text and not (is_private_address(text) or text.startswith("127."))]
     return NodeAddress(
         node_id=node.id,
         address=address,
@@ -146,6 +153,8 @@ def node_address(node: Node | None) -> NodeAddress | None:
         boot_id=node.boot_id,
         mesh=peer,
         ipv6_addresses=tuple(ipv6[:MAX_IPV6_ADDRESSES]),
+        public_addresses=tuple(public[:MAX_IPV6_ADDRESSES]),
+        guards_processes=cluster is not None and cluster.feature_level >= features.PROTECTIONS,
     )
 
 
@@ -204,10 +213,10 @@ class EndpointSet:
     def __init__(self, view: StoreView) -> None:
         self.revision = view.revision
         self._nodes = {n.id: n for n in view.all(NODES)}
-        self._node_addresses = EndpointRowChangeTracker(
-            {n.id: entry for n in self._nodes.values() if (entry := node_address(n)) is not None}
-        )
         self._cluster = find_cluster(view)
+        self._node_addresses = EndpointRowChangeTracker(
+            {n.id: entry for n in self._nodes.values() if (entry := node_address(n, self._cluster)) is not None}
+        )
         self._mesh = self._published_mesh = mesh_config(self._cluster, self._nodes.values())
         self._peers_only: bytes | None = None
         services = {s.id: service_endpoint(s) for s in view.all(SERVICES)}
@@ -319,9 +328,11 @@ class EndpointSet:
                 self._nodes[node_change.id] = node_change.after
             else:
                 self._nodes.pop(node_change.id, None)
-            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
+            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after, self._cluster))
         for cluster_change in cluster_changes:
             self._cluster = cluster_change.after
+            for node in self._nodes.values():  # COMPAT(0.10.0): finalization sets `guards_processes`
+                changed |= self._node_addresses.put(node.id, node_address(node, self._cluster))
         if node_changes or cluster_changes:
             before, self._mesh = self._mesh, mesh_config(self._cluster, self._nodes.values())
             changed |= self._mesh != before

@@ -24,6 +24,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASK
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.model.deploys.history import MAX_VERSIONS
+from swarmpy.model.deploys.port_rules import rules_after_rollback
 from swarmpy.model.states import HealthAction, RunState, TaskState, UpdateState
 from swarmpy.model.storage.image_volumes import add_image_volumes
 from swarmpy.model.workload.failures import MAX_FAILURE_TIMES
@@ -184,6 +185,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         previous_spec=None,
         baseline=None,
         kept_ports=(),
+        port_rules=rules_after_rollback(service.port_rules, previous.number),
         spec_version=number,
         origin=VersionOrigin(restored_from=previous.number, source=source),
         spec_revision=tx.revision,

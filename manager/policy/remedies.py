@@ -12,6 +12,7 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import Remedy
 from swarmpy.model.cluster.node import Node
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
 from swarmpy.model.states import enum_name
 from swarmpy.model.storage.backup import BackupStatus, BackupWork
 from swarmpy.model.storage.backup_target import BackupTarget
@@ -36,6 +37,17 @@ ACCEPT_OLDER_STATE: Final = Remedy(
 
 def accept_protections(names: Iterable[str]) -> Remedy:  # COMPAT(0.10.0)
     return Remedy(("service", "acknowledge", *names), "accept the services' new behavior")
+
+
+def allow_port(service_name: str, port: ServicePort, source: str) -> Remedy:
+    """Return the command that gives a published TCP port an `allow` list, and keeps the port's other options."""
+    options = {"published": port.published, "target": port.target, "address": port.address, "name": port.name}
+    options["mode"] = "host" if port.mode is PublishMode.HOST else ""
+    options["protocol"] = "http" if port.app_protocol else ""
+    options["proxy-protocol"] = f"v{port.proxy_protocol}" if port.proxy_protocol else ""
+    value = ",".join(f"{key}={value}" for key, value in (options | {"allow": source}).items() if value)
+    description = f"allow {source} clients on port {port.published or port.target}"
+    return Remedy(("service", "update", "--publish-add", value, service_name), description)
 
 
 def activate_node(view: StoreView, node: Node) -> Remedy:

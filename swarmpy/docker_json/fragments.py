@@ -54,6 +54,7 @@ def port_document(port: ServicePort) -> Document:
         PublishedPort=port.published,
         Address=port.address,
         ProxyProtocol=port.proxy_protocol,
+        Allow=list(port.allow),
     )
 
 

@@ -373,6 +373,7 @@ def _parse_endpoint(fields: JsonObject) -> EndpointSpec:
             name=row.get_str("Name"),
             address=row.get_str("Address"),
             proxy_protocol=_PROXY_PROTOCOLS.get(row.get_int("ProxyProtocol"), "off"),
+            allow=row.get_strings("Allow"),
         )
         if mode == INTERNAL_PUBLISH_MODE:
             specs = tuple(

@@ -6,10 +6,12 @@ A published port is `10.0.0.5:8080:8000/udp`, or `published=8080,target=8000,pro
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from ipaddress import ip_network
 from typing import Final
 
 from swarmpy.errors import invalid
 from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort, Transport
+from swarmpy.model.networking.port_sources import ANY, PRIVATE
 from swarmpy.model.spec.service_spec import PortSpec
 from swarmpy.model.states import enum_name
 from swarmpy.util.units import is_whole_number
@@ -22,7 +24,7 @@ PROTOCOLS: Final[Mapping[str, tuple[Transport, AppProtocol]]] = {
 MODES: Final = {"ingress": PublishMode.INGRESS, "host": PublishMode.HOST}
 PROXY_PROTOCOLS: Final = {"off": 0, "v1": 1, "v2": 2}
 _ANY_ADDRESSES: Final = ("::", "[::]")
-_OPTIONS: Final = ("target", "published", "protocol", "mode", "address", "name", "proxy-protocol")
+_OPTIONS: Final = ("target", "published", "protocol", "mode", "address", "name", "proxy-protocol", "allow")
 
 _MAX_PORT: Final = 65535
 
@@ -32,7 +34,7 @@ def parse_publish(text: str) -> tuple[PortSpec, ...]:
 
     The short form is `[[address:]published:]target[/protocol]`, and options may follow it (`8080:8000,protocol=http`).
     The long form has only options. Ranges must have equal lengths, unless there is a single target. Without a published
-    port, the cluster assigns a free one.
+    port, the cluster assigns a free one. The option `allow` may be repeated.
 
     Raises:
         SwarmError: INVALID_ARGUMENT.
@@ -51,6 +53,7 @@ def parse_publish(text: str) -> tuple[PortSpec, ...]:
         name=options.get("name", ""),
         address=options.get("address", ""),
         proxy_protocol=options.get("proxy-protocol", "off"),
+        allow=[item.removeprefix("allow=") for item in (head, *rest) if item.startswith("allow=")],
     )
 
 
@@ -63,6 +66,7 @@ def build_port_specs(
     name: str = "",
     address: str = "",
     proxy_protocol: str = "off",
+    allow: Iterable[str] = (),
 ) -> tuple[PortSpec, ...]:
     """Build port specs from option strings. `target` and `published` may be ranges."""
     protocol = protocol.lower()
@@ -73,6 +77,7 @@ def build_port_specs(
     if proxy_protocol not in PROXY_PROTOCOLS:
         raise invalid(f'invalid proxy-protocol "{proxy_protocol}": use one of {", ".join(PROXY_PROTOCOLS)}')
     transport, app_protocol = PROTOCOLS[protocol]
+    sources = tuple(dict.fromkeys(map(_parse_source, allow)))
     address = "" if address in _ANY_ADDRESSES else address
     targets: Sequence[int] = parse_port_range(target)
     numbers: Sequence[int] = parse_port_range(published) if published not in ("", "0") else [0] * len(targets)
@@ -90,9 +95,17 @@ def build_port_specs(
             name=name,
             address=address,
             proxy_protocol=PROXY_PROTOCOLS[proxy_protocol],
+            allow=sources,
         )
         for at, to in zip(numbers, targets, strict=True)
     )
+
+
+def _parse_source(text: str) -> str:
+    try:
+        return text if text in (ANY, PRIVATE) else str(ip_network(text))
+    except ValueError:
+        raise invalid(f'invalid source "{text}": allow one such as 192.0.2.7, 10.0.0.0/8, {PRIVATE} or {ANY}') from None
 
 
 def parse_expose(text: str) -> tuple[PortSpec, ...]:

@@ -22,21 +22,21 @@ ECHO_PORT: Final = PROBE_PORTS[-1]
 """The UDP port at which a node acknowledges the datagrams that test the path MTU."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
-IPV6_CLIENT_ADDRESS: Final = ipaddress.IPv4Address("192.88.99.1")
-"""The source address that tasks see for public IPv6 clients.
+PUBLIC_CLIENT_ADDRESS: Final = ipaddress.IPv4Address("192.88.99.1")
+"""The source address that tasks see for the public clients whose connections a node relays.
 
 It is the retired address of 6to4 relays. It is not private, so a task does not mistake such a client for a node.
 """
-IPV6_CLIENT_TOS: Final = 7 << 2
-"""The DSCP mark that the load balancer sets on backend connections of public IPv6 clients.
+PUBLIC_CLIENT_TOS: Final = 7 << 2
+"""The DSCP mark that a node sets on the packets that it relays for public clients.
 
-The task's node rewrites the source of marked packets to `IPV6_CLIENT_ADDRESS`. The value is reserved for local use.
+The task's node rewrites the source of marked packets to `PUBLIC_CLIENT_ADDRESS`. The value is reserved for local use.
 """
 TASK_IPV6_FALLBACK_RANGE: Final = ipaddress.IPv6Network("fd6b:3e91:c75a::/96")
 """The IPv6 addresses of tasks, which never leave their node. With a unique local address, programs try IPv4 first."""
 TASK_IPV6_PREFERRED_RANGE: Final = ipaddress.IPv6Network("2001:2:0:c75a::/96")
 """The addresses of tasks on a node without IPv4. Programs treat this reserved range as global, and try IPv6 first."""
-_PRIVATE_RANGES: Final = tuple(
+PRIVATE_RANGES: Final = tuple(
     map(ipaddress.ip_network, ("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "fc00::/7"))
 )
 
@@ -68,7 +68,7 @@ def is_reachable_address(address: ipaddress.IPv4Address | ipaddress.IPv6Address)
 def is_private_address(text: str) -> bool:
     """Return whether an IP address is in a private range. Unlike `is_private`, this includes carrier-grade NAT."""
     address = ipaddress.ip_address(text)
-    return any(address in subnet for subnet in _PRIVATE_RANGES)
+    return any(address in subnet for subnet in PRIVATE_RANGES)
 
 
 def is_data_path_port(port: int) -> bool:

@@ -105,7 +105,7 @@ def test_ufw_follows_the_swarm_and_spares_other_rules(site):
     task = ("--constraint", "node.hostname==server2", sys.executable, echo_server.__file__)
     ports = ("-p", "7000:8000", "-p", "7001:5432")
     output = site.cli("service", "create", "--quiet", "--process", "--name", "echo", *ports, *task)
-    assert "the firewall keeps the database port 7001 closed" in output
+    assert "the database port 7001 of echo is closed to public clients" in output
     for server in (first, second):  # forwarded to another node, and to a process on the node itself
         blocking_until(lambda one=server: "dnat to" in as_root(one, "nft list ruleset"), what="the kernel has the port")
         with connect(site, server, 7000) as connection:

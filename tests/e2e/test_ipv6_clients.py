@@ -12,7 +12,7 @@ from scripts.cluster import Cluster, until
 from scripts.cluster.internet import Internet
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import MeshSpec
-from swarmpy.util.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS
+from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS, PUBLIC_CLIENT_TOS
 from swarmpy.worker.machine.namespace import open_in
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("mesh", "ipv6", "haproxy")]
@@ -67,13 +67,14 @@ async def test_public_ipv6_clients_do_not_get_a_nodes_private_address():
 
         for address in ("2001:db8::1", "2001:db8::2"):
             for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
-                assert await seen_address(client, address, 81, kind) == str(IPV6_CLIENT_ADDRESS)
-        assert await seen_address(client, "2001:db8::1", 82) == str(IPV6_CLIENT_ADDRESS)
+                assert await seen_address(client, address, 81, kind) == str(PUBLIC_CLIENT_ADDRESS)
+        assert await seen_address(client, cluster.workers[0].address, 81) == str(PUBLIC_CLIENT_ADDRESS)
+        assert await seen_address(client, "2001:db8::1", 82) == str(PUBLIC_CLIENT_ADDRESS)
 
         own = (await node.client.node.info()).data_addr
         assert await seen_address(client, "2001:db8::1", 83) == own
         assert await seen_address(node.location, "::1", 81) == own
-        assert await seen_address(client, node.address, 82, tos=IPV6_CLIENT_TOS) == client.address
+        assert await seen_address(client, node.address, 82, tos=PUBLIC_CLIENT_TOS) == client.address
 
         async def has_ipv6_addresses():
             nodes = (await node.client.routes.list()).nodes

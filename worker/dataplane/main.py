@@ -33,6 +33,7 @@ from swarmpy.worker.dataplane.balancer_processes.balancers import LoadBalancerGr
 from swarmpy.worker.dataplane.balancer_processes.launcher import child_process, default_process_count, wait_until_busy
 from swarmpy.worker.dataplane.control import ControlServer
 from swarmpy.worker.dataplane.plane import DataPlane
+from swarmpy.worker.dataplane.port_access import GUARDED_PORTS_FILE, NodeRows, admits
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits
 from swarmpy.worker.dataplane.sockets import (
     InProcessSocketProvider,
@@ -182,12 +183,14 @@ async def serve(settings: DataPlaneSettings, *, clock: Clock) -> None:
         loop.add_signal_handler(number, stop.set)
     control = ControlServer()
     processes = read_node_file(settings.state_dir).balancer_processes
+    nodes = NodeRows()
     balancer = LoadBalancerGroup(
         clock=clock,
         source=settings.data_address,
         limits=BalancerLimits(),
         on_busy_changed=control.busy_changed,
         on_client_waiting=control.client_waiting,
+        admits=partial(admits, nodes, settings.state_dir / "run" / GUARDED_PORTS_FILE),
     )
     async with contextlib.AsyncExitStack() as stack:
         plane = DataPlane(
@@ -203,6 +206,7 @@ async def serve(settings: DataPlaneSettings, *, clock: Clock) -> None:
             rng=random.SystemRandom(),
             resolv_conf=settings.resolv_conf,
             on_message=control.send,
+            nodes=nodes,
         )
         plane.restore()
         startup.enable_gc()

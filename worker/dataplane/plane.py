@@ -29,6 +29,7 @@ from swarmpy.worker.dataplane.dns.task_manager import NetworkNamespaceAccess, Ta
 from swarmpy.worker.dataplane.dns.zone import Zone
 from swarmpy.worker.dataplane.endpoints import EndpointDiff, EndpointTable
 from swarmpy.worker.dataplane.listeners import ListenerManager, ListenerRegistry, ListenerSpecs, desired_listeners
+from swarmpy.worker.dataplane.port_access import NodeRows
 from swarmpy.worker.dataplane.protocol import (
     Applied,
     Configure,
@@ -132,6 +133,7 @@ class DataPlane:
         resolv_conf: Path,
         on_message: Callable[[ToWorker], None],
         public_address: str = "",
+        nodes: NodeRows | None = None,
     ) -> None:
         self._path = directory / "endpoints.msgpack"
         self._data_address = data_address
@@ -141,7 +143,7 @@ class DataPlane:
         self._balancer = balancer
         self._send = on_message
         self._store = store.EndpointStore(self._path, clock=clock, snapshot=self._snapshot)
-        self._table = EndpointTable()
+        self._table, self._nodes = EndpointTable(), nodes or NodeRows()
         self._vips = VipPortManager(self._table, sockets, lambda: self._zone.vip_prefix, self._on_vip_requested)
         self._zone: Zone = Zone(self._table, server_address=data_address, name_target=self._vips.name_target)
         self._dns = DnsServer(
@@ -323,6 +325,7 @@ class DataPlane:
         if change is None:
             log.warning("stale_endpoints_update_ignored", revision=update.revision, applied=self._table.revision)
             return False
+        self._nodes.apply(update)
         self._apply_change(change)
         return True
 
@@ -359,7 +362,7 @@ class DataPlane:
 
     def _snapshot(self) -> store.SavedDataPlaneState:
         return store.SavedDataPlaneState(
-            endpoints=self._table.snapshot(),
+            endpoints=self._nodes.added_to(self._table.snapshot()),
             node_id=self._node_id,
             cluster_id=self._cluster_id,
             vip_prefix=self._zone.vip_prefix or self._saved_vip_prefix,

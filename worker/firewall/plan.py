@@ -28,6 +28,7 @@ from swarmpy.model.cluster.firewall import (
 )
 from swarmpy.model.networking.endpoints import HostPort, NodeAddress, PublishMode, ServicePort, Transport
 from swarmpy.model.networking.mesh import MeshConfig
+from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, allowed_networks
 from swarmpy.util.addresses import ECHO_PORT
 from swarmpy.worker.machine.ufw import UfwRule
 
@@ -97,8 +98,19 @@ def node_rules(
 
 def ingress_rules(ports: Iterable[ServicePort]) -> Iterator[PortRule]:
     for port in ports:
-        if port.published and port.mode is PublishMode.INGRESS and not exposes_database(port):
-            yield from _rule_at(port.transport, port.published, port.address)
+        is_closed = port.allow == CLOSED_BY_DEFAULT or (not port.allow and exposes_database(port))
+        if port.published and port.mode is PublishMode.INGRESS and not is_closed:
+            for rule in _rule_at(port.transport, port.published, port.address):
+                yield from (rule._replace(source=source) for source in _ufw_sources(port, rule))
+
+
+def _ufw_sources(port: ServicePort, rule: PortRule) -> list[str]:
+    """Return a port's allowed sources as ufw stores them. A port that admits all of IPv4 or IPv6 gets a plain rule."""
+    networks = [network for network in allowed_networks(port.allow) if network.version == 4 or not rule.destination]
+    if any(network.prefixlen == 0 for network in networks):
+        return [""]
+    usable = (network for network in networks if not (network.is_loopback or network.is_link_local))
+    return [str(network if network.num_addresses > 1 else network[0]) for network in usable]
 
 
 def host_mode_rules(ports: Iterable[HostPort]) -> Iterator[PortRule]:

@@ -91,6 +91,9 @@ class NodeDeparture:
         self._session.leave(is_join_aborted=is_join_aborted)
         await self._wait_briefly(lambda: not self._session.connected_to)
         await self._drop_mesh_endpoints()
+        if (guard := self._runtime.guard) is not None:
+            guard.apply_update(EndpointsUpdate(revision=0, complete=True))
+            await guard.enforce()
         self._runner.reports.acknowledge_all()  # otherwise task files remain until the node joins another cluster
 
     def _live_tasks(self) -> list[Assignment]:

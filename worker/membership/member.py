@@ -114,7 +114,12 @@ class ClusterComponents:
         # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
         self.endpoints = EndpointUpdateForwarder(
-            self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing
+            self._connect_data_plane,
+            clock,
+            rng,
+            (*runtime.kernel_tables, *monitors),
+            publishing,
+            None if runtime.guard is None else runtime.guard.exclude,
         )
         self.edge = self._make_edge(runtime, identity.node_id)
         if runtime.networks is not None:

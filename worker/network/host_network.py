@@ -166,6 +166,10 @@ class HostNetwork:
             for wiring in wirings:
                 self.repair_links(wiring)
 
+    @property
+    def knows_nodes(self) -> bool:
+        return self._table.knows_nodes
+
     def _set_nodes(self, nodes: Collection[IPv4Address]) -> None:
         """Set the nodes' data addresses.
 

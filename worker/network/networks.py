@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -26,7 +26,7 @@ from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.networking import network
-from swarmpy.model.networking.endpoints import HostPort, PublishMode
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, PublishMode
 from swarmpy.util.addresses import VXLAN_PORT
 from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
@@ -55,6 +55,7 @@ from swarmpy.worker.network.pending_connects import PendingConnectSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
+from swarmpy.worker.network.view import NetworkView
 from swarmpy.worker.network.wiring import (
     TaskNetworkConfig,
     no_macvlan_parent,
@@ -104,6 +105,8 @@ class NodeNetworks:
         gateways: Callable[[], Iterable[IPv4Interface]] = tuple,
         parent_of: Callable[[str], str] = no_macvlan_parent,
         mesh: MeshLayout | None = None,
+        saved_endpoints: Callable[[], EndpointsUpdate] | None = None,
+        enforce_guard: Callable[[], Awaitable[bool]] | None = None,
     ) -> None:
         """Create the node's network manager.
 
@@ -116,6 +119,8 @@ class NodeNetworks:
             gateways: returns the gateway address and subnet of each node-local network.
             parent_of: returns the macvlan parent interface set by a named node-local network configuration, or "".
             mesh: the node's saved mesh settings, which reattached tasks need before `set_mesh` is called.
+            saved_endpoints: reads the endpoints that the node had before a reboot.
+            enforce_guard: installs the rules that restrict published ports, and returns whether they are in force.
         """
         self._config = config
         self._clock, self._rng = clock, rng
@@ -123,6 +128,7 @@ class NodeNetworks:
         self._gateways, self._parent_of = gateways, parent_of
         self._resolv_conf = resolv_conf
         self._peers = peers
+        self._saved_endpoints, self._enforce_guard = saved_endpoints, enforce_guard
         self._networks_mesh = mesh
         self._records = TaskNetworkConfigStore(config.wiring)
         self._leaving: set[str] = set()
@@ -494,6 +500,8 @@ class NodeNetworks:
 
         If the network thread is not open yet, the ports are set once it opens.
         """
+        if routes and self._enforce_guard is not None and not await self._enforce_guard():
+            routes = {}  # the load balancer checks and marks its clients itself
         if not routes and not self._dnat_record_path.exists():
             return  # do not touch the host until there is a port
         self._thread.request_open()
@@ -522,6 +530,10 @@ class NodeNetworks:
         self._networks_mesh = mesh = self._guards.layout
         machine = HostNetwork(self._config, self._clock, self._rng, self._subnet_constraints(pools), mesh)
         machine.kernel_ports.respects_firewalls = self._respects_firewalls
+        if self._saved_endpoints is not None and not machine.knows_nodes:  # after a reboot, no manager may be reachable
+            saved = NetworkView(str(self._config.data_address))
+            saved.apply(self._saved_endpoints())
+            machine.apply_changes({}, (), saved.nodes, saved.private_ports)
         machine.set_gateways(frozenset(self._gateways()))
         machine.ipsec.set_keys(self.keys.ring)
         machine.reattach([*self._records.rows.values()])

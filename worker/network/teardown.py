@@ -12,7 +12,9 @@ from typing import Final
 from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.daemon.wireguard_go import MESH_DIRECTORY
 from swarmpy.errors import SwarmError
+from swarmpy.worker.dataplane.port_access import GUARDED_PORTS_FILE
 from swarmpy.worker.machine.netfilter import dump
+from swarmpy.worker.machine.netfilter.batch import INET
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
 from swarmpy.worker.network.ipv6_egress import Ipv6Egress
@@ -23,7 +25,7 @@ from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.device import MeshDevice
 from swarmpy.worker.network.mesh.guards import remove_guards
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
-from swarmpy.worker.network.nft.host_table import PREFIX, delete_table
+from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, PREFIX, delete_table
 from swarmpy.worker.network.nft.ingress import PREFIX as PORTS_PREFIX
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.nft.ufw_ports import remove_accept_rules
@@ -43,6 +45,8 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
     steps: list[Callable[[NodeNetworkConfig], None]] = []
     if config.gateway_record.exists():  # otherwise no task was ever attached on this node
         steps += [_remove_links, _remove_rules, _remove_ipsec]
+    if (state_dir / "run" / GUARDED_PORTS_FILE).exists():
+        steps.append(_remove_port_guard)
     if (state_dir / "run" / MESH_DIRECTORY).exists():
         # Remove the mesh last. Otherwise the remaining DNAT rules could forward mesh traffic unencrypted.
         steps.append(_remove_mesh)
@@ -62,6 +66,12 @@ def tear_down_networks(state_dir: Path, key: str) -> list[str]:
 def _remove_links(config: NodeNetworkConfig) -> None:
     with NetworkLinkManager(config, clock=time.monotonic) as links:
         links.clear()
+
+
+def _remove_port_guard(config: NodeNetworkConfig) -> None:
+    (config.state_dir / "run" / GUARDED_PORTS_FILE).unlink()
+    with NetfilterSocket.open() as sock:
+        delete_table(sock, GUARD_PREFIX + config.key, INET)
 
 
 def _remove_mesh(config: NodeNetworkConfig) -> None:

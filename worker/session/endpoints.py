@@ -111,12 +111,14 @@ class EndpointUpdateForwarder:
         rng: random.Random,
         tables: Sequence[KernelEndpointState] = (),
         publishing: PublishedPortForwarding | None = None,
+        on_shared_ports: Callable[[frozenset[PortAddress]], None] | None = None,
     ) -> None:
         """
         Args:
             connect: opens a connection, or raises `SwarmError` UNAVAILABLE.
             tables: the kernel tables that also receive endpoint updates.
             publishing: None if nftables does not forward published ports.
+            on_shared_ports: called with the published ports that other programs hold, whenever they change.
         """
         self._connect = connect
         self._clock = clock
@@ -131,7 +133,7 @@ class EndpointUpdateForwarder:
         self.applied: tuple[int, tuple[str, ...]] = (0, ())
         self.problems: dict[tuple[str, str, int], str] = {}
         self._unconfirmed_problems: set[tuple[str, str, int]] = set()  # not reported again since the reconnect
-        self._publishing = publishing
+        self._publishing, self._on_shared_ports = publishing, on_shared_ports
         self._listeners: list[DataPlaneStateListener] = []
         self._unreachable_nodes: frozenset[str] = frozenset()
         self._blocked_overlays: frozenset[str] = frozenset()
@@ -324,9 +326,11 @@ class EndpointUpdateForwarder:
     def _report_problems(self) -> None:
         for listener in self._listeners:
             listener.on_unserved_ports_change()
+        ports = frozenset(PortAddress(address, port, Transport[kind.upper()]) for kind, address, port in self.problems)
         if self._publishing is not None:
-            ports = (PortAddress(address, port, Transport[kind.upper()]) for kind, address, port in self.problems)
-            self._publishing.exclude(frozenset(ports))
+            self._publishing.exclude(ports)
+        if self._on_shared_ports is not None:
+            self._on_shared_ports(ports)
 
     def _notify_stale(self, reason: str) -> None:
         for listener in self._listeners:

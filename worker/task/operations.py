@@ -55,6 +55,7 @@ _log = structlog.get_logger()
 
 ServiceListener = Callable[[Assignment, TaskStatus, TaskStatus | None], None]
 KeepLog = Callable[[Assignment, TaskStatus], Awaitable[None]]
+GuardPorts = Callable[[Assignment, TaskStatus], Awaitable[None]]
 WaitForDisk = Callable[[], Awaitable[SwarmError | None]]
 
 
@@ -74,6 +75,7 @@ class TaskOperations:
         keep_log: KeepLog | None = None,
         starts: StartMonitor | None = None,
         wait_for_disk: WaitForDisk | None = None,
+        guard_ports: GuardPorts | None = None,
     ) -> None:
         """
         Args:
@@ -81,6 +83,7 @@ class TaskOperations:
             on_service: called with the previous and the new status of a service task.
             restart_obstacle: returns why a task cannot be restarted in place, whatever its policy; usually empty.
             wait_for_disk: raises a retryable error while the disk stalls, and returns an error if it refuses writes.
+            guard_ports: closes a service task's ports to the sources that may not use them, before the task starts.
         """
         self._restart_obstacle = restart_obstacle
         self._executors = executors
@@ -93,6 +96,7 @@ class TaskOperations:
         self._keep_log = keep_log
         self._starts = starts
         self._wait_for_disk = wait_for_disk
+        self._guard_ports = guard_ports
         self._methods = {
             TaskOperationKind.ACCEPT: self._accept,
             TaskOperationKind.PREPARE: self._prepare,
@@ -347,6 +351,8 @@ class TaskOperations:
         if self._starts is not None and await self._starts.before_start(tracked):
             self.publish(tracked, half_initialized=tracked.first_start.half_initialized)
         self.publish(tracked, save=False, kept_files=await self._files.before_start(tracked))
+        if self._guard_ports is not None and not tracked.assignment.local:
+            await self._guard_ports(tracked.assignment, tracked.status)
         started = await executor.start(tracked.assignment, tracked.status.host_ports)
         self.started += 1
         if tracked.restart.request is UserRequest.RESTART:  # requested during this start, which satisfies it

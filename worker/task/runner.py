@@ -33,7 +33,7 @@ from swarmpy.worker.task.health import HealthLog
 from swarmpy.worker.task.health_monitor import HealthMonitor
 from swarmpy.worker.task.journal import Journal
 from swarmpy.worker.task.manager_contact import WAITS_AFTER_REBOOT, ManagerContact, describe_ended_tasks
-from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, KeepLog, TaskOperations, WaitForDisk
+from swarmpy.worker.task.operations import RETRY_TIMEOUT_S, GuardPorts, KeepLog, TaskOperations, WaitForDisk
 from swarmpy.worker.task.orphans import OrphanProcessReaper
 from swarmpy.worker.task.outcome import Eviction, no_record_error
 from swarmpy.worker.task.reports import TaskStatusOutbox
@@ -86,6 +86,7 @@ class TaskRunner:
         contact: ManagerContact | None = None,
         wait_for_disk: WaitForDisk | None = None,
         own_files: ContainerFileManager | None = None,
+        guard_ports: GuardPorts | None = None,
     ) -> None:
         """
         Args:
@@ -101,7 +102,7 @@ class TaskRunner:
             keep_log: saves a service task's log before its files are deleted; None deletes the log too.
             starts, own_files: observe service containers' starts, and keep their files; None without containers.
             contact: tracks the contact with the managers. The default has no state from earlier workers.
-            wait_for_disk: see `TaskOperations`.
+            wait_for_disk, guard_ports: see `TaskOperations`.
         """
         self.contact = contact or ManagerContact(clock)
         self._executors = executors
@@ -124,7 +125,7 @@ class TaskRunner:
         self._files = FileHandover(own_files, self._tasks.get, clock)
         callbacks = self._notify_local, self._notify_service, self._restart_obstacle, self._files
         self._operations = TaskOperations(
-            executors, journal, self.reports, clock, *callbacks, keep_log, starts, wait_for_disk
+            executors, journal, self.reports, clock, *callbacks, keep_log, starts, wait_for_disk, guard_ports
         )
         self.health_monitor = HealthMonitor(self._operations, clock, self._poke, self._notify_health, self.contact)
 

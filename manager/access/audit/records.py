@@ -50,6 +50,7 @@ _BOOKKEEPING_FIELDS: Final = frozenset(
         "release_request",
         "baseline",
         "has_safe_defaults",
+        "port_rules",
     }
 )
 

@@ -669,6 +669,7 @@ class ServicePort(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
     target: _builtins.int
     published: _builtins.int
     transport: Global___Transport.ValueType
@@ -677,6 +678,8 @@ class ServicePort(_message.Message):
     name: _builtins.str
     address: _builtins.str
     proxy_protocol: _builtins.int
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -688,10 +691,11 @@ class ServicePort(_message.Message):
         name: _builtins.str = ...,
         address: _builtins.str = ...,
         proxy_protocol: _builtins.int = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "app_protocol", b"app_protocol", "mode", b"mode", "name", b"name", "proxy_protocol", b"proxy_protocol", "published", b"published", "target", b"target", "transport", b"transport"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["address", b"address", "allow", b"allow", "app_protocol", b"app_protocol", "mode", b"mode", "name", b"name", "proxy_protocol", b"proxy_protocol", "published", b"published", "target", b"target", "transport", b"transport"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1812,6 +1816,32 @@ class EndpointSpec(_message.Message):
 Global___EndpointSpec: _TypeAlias = EndpointSpec  # noqa: Y015
 
 @_typing.final
+class PortRules(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    OPEN_PORTS_FIELD_NUMBER: _builtins.int
+    IS_ADOPTED_FIELD_NUMBER: _builtins.int
+    MASKED_SINCE_FIELD_NUMBER: _builtins.int
+    is_adopted: _builtins.bool
+    masked_since: _builtins.int
+    @_builtins.property
+    def open_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        open_ports: _abc.Iterable[_builtins.str] | None = ...,
+        is_adopted: _builtins.bool = ...,
+        masked_since: _builtins.int = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_adopted", b"is_adopted", "masked_since", b"masked_since", "open_ports", b"open_ports"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___PortRules: _TypeAlias = PortRules  # noqa: Y015
+
+@_typing.final
 class PortSpec(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -1824,6 +1854,7 @@ class PortSpec(_message.Message):
     PUBLISH_FIELD_NUMBER: _builtins.int
     ADDRESS_FIELD_NUMBER: _builtins.int
     PROXY_PROTOCOL_FIELD_NUMBER: _builtins.int
+    ALLOW_FIELD_NUMBER: _builtins.int
     target: _builtins.int
     published: _builtins.int
     transport: Global___Transport.ValueType
@@ -1833,6 +1864,8 @@ class PortSpec(_message.Message):
     publish: _builtins.bool
     address: _builtins.str
     proxy_protocol: _builtins.int
+    @_builtins.property
+    def allow(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -1845,10 +1878,11 @@ class PortSpec(_message.Message):
         publish: _builtins.bool | None = ...,
         address: _builtins.str = ...,
         proxy_protocol: _builtins.int = ...,
+        allow: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_publish", b"_publish", "publish", b"publish"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_publish", b"_publish", "address", b"address", "app_protocol", b"app_protocol", "mode", b"mode", "name", b"name", "proxy_protocol", b"proxy_protocol", "publish", b"publish", "published", b"published", "target", b"target", "transport", b"transport"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_publish", b"_publish", "address", b"address", "allow", b"allow", "app_protocol", b"app_protocol", "mode", b"mode", "name", b"name", "proxy_protocol", b"proxy_protocol", "publish", b"publish", "published", b"published", "target", b"target", "transport", b"transport"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__publish: _TypeAlias = _typing.Literal["publish"]  # noqa: Y015
     _WhichOneofArgType__publish: _TypeAlias = _typing.Literal["_publish", b"_publish"]  # noqa: Y015
@@ -2763,6 +2797,7 @@ class Service(_message.Message):
     SENT_DIRECTORIES_FIELD_NUMBER: _builtins.int
     KEPT_PORTS_FIELD_NUMBER: _builtins.int
     HAS_REMOTE_DATABASE_FIELD_NUMBER: _builtins.int
+    PORT_RULES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2836,6 +2871,8 @@ class Service(_message.Message):
     def sent_directories(self) -> _containers.RepeatedCompositeFieldContainer[Global___SentDirectory]: ...
     @_builtins.property
     def kept_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
+    @_builtins.property
+    def port_rules(self) -> Global___PortRules: ...
     def __init__(
         self,
         *,
@@ -2877,10 +2914,11 @@ class Service(_message.Message):
         sent_directories: _abc.Iterable[Global___SentDirectory] | None = ...,
         kept_ports: _abc.Iterable[_builtins.int] | None = ...,
         has_remote_database: _builtins.bool = ...,
+        port_rules: Global___PortRules | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015

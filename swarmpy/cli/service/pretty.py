@@ -149,7 +149,8 @@ def _format_port(port: ServicePort) -> str:
         return f"service name only: {target}, ingress"
     at = f"{port.address}:" if port.address else ""
     header = f", PROXY protocol v{port.proxy_protocol}" if port.proxy_protocol else ""
-    return f"{at}{port.published or 'a free port'} -> {target}, {enum_name(port.mode)}{header}"
+    allow = f", allows {' '.join(port.allow)}" if port.allow else ""
+    return f"{at}{port.published or 'a free port'} -> {target}, {enum_name(port.mode)}{header}{allow}"
 
 
 def _network_lines(service: Service, names: Mapping[str, str]) -> Iterator[str]:

@@ -11,6 +11,7 @@ import msgspec
 from swarmpy.cli.output.formats import json_option, show_json
 from swarmpy.cli.session import Session
 from swarmpy.model.states import Defaults
+from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -162,6 +163,7 @@ def _manual_steps(adoption: SwarmMigrationPlan) -> Iterator[str]:
     if adoption.held:
         ports = ", ".join(map(str, adoption.held))
         yield f"Docker's services hold these ports until they are removed or scaled to 0: {ports}"
+        yield f"Public clients of ingress ports can appear to tasks as {PUBLIC_CLIENT_ADDRESS}, and not as a node."
 
 
 def _format_list(head: str, lines: Iterable[str]) -> str:

@@ -183,7 +183,8 @@ def _format_scalar(value: object, field: str) -> str:
 def _format_item(value: object, networks: Mapping[str, str]) -> str:
     match value:
         case PortSpec():
-            return format_port(value) if value.publish else f"{value.target}/{protocol_name(value)}"
+            allow = "".join(f",allow={source}" for source in value.allow)
+            return format_port(value) + allow if value.publish else f"{value.target}/{protocol_name(value)}"
         case RouteSpec():
             return format_route(value)
         case NetworkAttachment():

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.constraints import normalize_constraint
+from swarmpy.model.deploys.port_rules import ADOPTED_PORTS_LABEL
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.kernel import capability_name
 from swarmpy.model.spec.service_spec import (
@@ -28,7 +29,14 @@ from swarmpy.model.spec.service_spec import (
 from swarmpy.model.storage.engines import DATABASE_LABEL
 from swarmpy.registry.reference import parse_reference
 
-_HINT_LABELS: Final = (IMAGE_LABEL, DATABASE_LABEL, GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL)
+_HINT_LABELS: Final = (
+    IMAGE_LABEL,
+    DATABASE_LABEL,
+    GROUP_LABEL,
+    LOCAL_PATHS_LABEL,
+    START_NODES_LABEL,
+    ADOPTED_PORTS_LABEL,
+)
 
 
 def are_equivalent(spec: ServiceSpec, other: ServiceSpec) -> bool:

@@ -88,7 +88,7 @@ def _expected_keys(path: tuple[str, ...]) -> Collection[str]:
         case () | ("services", _, "deploy" | "x-swarmpy"):
             return EXTENSION_SETTINGS
         case ("services", _, item) if item.startswith("ports["):
-            return ("x-proxy-protocol",)
+            return ("x-proxy-protocol", "x-allow")
         case ("secrets", _):
             return (COMMAND_KEY, COMMAND_DIRECTORY_KEY)
         case _:

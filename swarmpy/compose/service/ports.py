@@ -9,7 +9,7 @@ import msgspec
 
 from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import YamlNode
-from swarmpy.compose.values import text
+from swarmpy.compose.values import one_or_more, text
 from swarmpy.errors import invalid
 from swarmpy.model.networking.endpoints import published_ports_conflict
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
@@ -21,6 +21,7 @@ from swarmpy.util.addresses import is_ip_address
 _SCTP = "sctp"
 _MAX_COMPARED_PORTS = 16
 _HTTP = "http"
+_ALLOW = "x-allow"
 
 
 def parse_ports(
@@ -104,11 +105,14 @@ def _parse_port(node: YamlNode) -> tuple[PortSpec, ...]:
 
 
 def _parse_long_port(entry: dict[str, YamlNode]) -> tuple[PortSpec, ...]:
-    values = {key: text(node) for key, node in entry.items() if node.value is not None}
+    values = {key: text(node) for key, node in entry.items() if node.value is not None and key != _ALLOW}
     if any(name.isdecimal() for name in entry):
         return ()  # YAML read `80: 8080` as a mapping; the schema check has reported that
     if "target" not in values:
         raise invalid("a port needs a target")
+    allow = one_or_more(entry[_ALLOW]) if _ALLOW in entry and entry[_ALLOW].value is not None else ()
+    if _ALLOW in entry and not allow:
+        raise invalid(f"{_ALLOW} is empty: list the allowed addresses, or write [private] or [any]")
     protocol = values.get("protocol", "tcp").lower()
     return build_port_specs(
         target=values["target"],
@@ -118,6 +122,7 @@ def _parse_long_port(entry: dict[str, YamlNode]) -> tuple[PortSpec, ...]:
         name=values.get("name", ""),
         address=values.get("host_ip", ""),
         proxy_protocol=values.get("x-proxy-protocol", "off"),
+        allow=allow,
     )
 
 

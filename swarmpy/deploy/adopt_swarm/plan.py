@@ -14,6 +14,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.network_request import parse_network_request
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.errors import SwarmError
+from swarmpy.model.deploys.port_rules import adoption_labels
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
@@ -131,7 +132,8 @@ def _convert_services(
             skipped.append(f"service {service['Spec']['Name']}: {error.message}")
             continue
         joined = tuple(_with_network_name(network, networks) for network in spec.task.networks)
-        yield msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=joined))
+        task = msgspec.structs.replace(spec.task, networks=joined)
+        yield msgspec.structs.replace(spec, task=task, labels=spec.labels | adoption_labels(spec))
 
 
 def _with_network_name(joined: NetworkAttachment, networks: Mapping[str, str]) -> NetworkAttachment:

@@ -40,6 +40,7 @@ class Condition(enum.StrEnum):
     REPEATED_OOM_KILLS = "repeated_oom_kills"
     PORT_CLOSED = "port_closed"
     CHECK_PROGRAM_MISSING = "check_program_missing"
+    DATABASE_PORT_OPEN = "database_port_open"
     SERVER_ERRORS = "server_errors"
     UPDATE_FAILED = "update_failed"
     ROLLBACK_FAILED = "rollback_failed"

@@ -1,4 +1,4 @@
-"""Settings that aborts and rollbacks keep (route restrictions, backups, `at_most_one`), and their other effects."""
+"""Settings that aborts and rollbacks keep (access rules, backups, `at_most_one`), and their other effects."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.model.deploys.protection import keep_at_most_one, keep_backups, protection_warnings
+from swarmpy.model.networking.port_sources import admits_more
 from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
@@ -53,12 +54,12 @@ def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
 
 
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return the spec for a rollback, adjusted to keep the present data protection and the routes' access rules.
+    """Return the spec for a rollback, adjusted to keep the present data protection and access rules.
 
     Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
     has only `/`, dropping that route would open `/admin`, so it stays.
     """
-    restored = keep_at_most_one(present, keep_backups(present, restored))
+    restored = keep_at_most_one(present, keep_backups(present, _keep_port_sources(present, restored)))
     if present.routes == restored.routes:
         return restored
     now, then = _by_host(present.routes), _by_host(restored.routes)
@@ -72,6 +73,17 @@ def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpe
             own = (route if route.host == host else replace(route, host=host) for route in restricted)
             routes |= {route.address: route for route in own}
     return replace(restored, routes=tuple(routes.values()))
+
+
+def _keep_port_sources(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+    lists = {_port_name(port): port.allow for port in present.endpoint.ports if port.allow}
+    ports = tuple(
+        replace(port, allow=allow)
+        if port.publish and (allow := lists.get(_port_name(port))) and admits_more(port.allow, than=allow)
+        else port
+        for port in restored.endpoint.ports
+    )
+    return replace(restored, endpoint=replace(restored.endpoint, ports=ports)) if lists else restored
 
 
 def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
@@ -88,6 +100,8 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
     yield from protection_warnings(present, restored)
     if kept := sorted(route.address for route in set(restored.routes) - set(earlier.routes)):
         yield f"{_listed('route', kept)} kept its restrictions: lift them with `swarmpy service update --route-add`"
+    if kept := sorted(map(_port_name, set(restored.endpoint.ports) - set(earlier.endpoint.ports))):
+        yield f"{_listed('port', kept)} kept its `allow` list: change it with `swarmpy service update --publish-add`"
     now, then = ({route.address for route in spec.routes} for spec in (present, restored))
     if now - then:
         yield f"{_listed('route', sorted(now - then))} was removed: the restored version does not have it"

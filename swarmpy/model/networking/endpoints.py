@@ -50,7 +50,8 @@ class ServicePort(Model, frozen=True):
 
     `published` is the port on every node, or 0 if the port is reachable only through the VIP. It is bound to `address`
     on the nodes that have that address, and by default to the node's data address. `proxy_protocol` is the version of
-    the PROXY header that passes the client's address to the task, 0 for none.
+    the PROXY header that passes the client's address to the task, 0 for none. `allow` restricts the clients of the
+    published port; see `swarmpy.model.networking.port_sources`.
     """
 
     target: int
@@ -61,6 +62,7 @@ class ServicePort(Model, frozen=True):
     name: str = ""
     address: str = ""
     proxy_protocol: int = 0
+    allow: tuple[str, ...] = ()
 
 
 WILDCARD_ADDRESS: Final = "0.0.0.0"
@@ -216,6 +218,8 @@ class ServiceEndpoint(Model, frozen=True):
     Services with the same `first_hostname` give their tasks the same hostnames; see `swarmpy.model.workload.hostnames`.
 
     With `reaches_itself`, each of its tasks reaches itself by the service's names while no task serves them.
+
+    With `masks_clients`, the public IPv4 clients that a node relays appear to tasks as `PUBLIC_CLIENT_ADDRESS`.
     """
 
     service_id: str
@@ -231,6 +235,7 @@ class ServiceEndpoint(Model, frozen=True):
     first_hostname: str = ""
     is_updating: bool = False
     reaches_itself: bool = False
+    masks_clients: bool = False
 
     @property
     def expects_task(self) -> bool:
@@ -327,7 +332,9 @@ class NodeAddress(Model, frozen=True):
 
     If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
     `mesh` is set if the node has been admitted to the mesh. `ipv6_addresses` lists the node's IPv6 addresses, so that
-    tasks are blocked from the node's private ports over IPv6 as well as IPv4.
+    tasks are blocked from the node's private ports over IPv6 as well as IPv4. `public_addresses` are its other
+    public IPv4 addresses, from which it may connect to restricted ports. `guards_processes` is set once the node must
+    close the ports of plain processes to other hosts.
     """
 
     node_id: str
@@ -336,6 +343,8 @@ class NodeAddress(Model, frozen=True):
     boot_id: str = ""
     mesh: MeshPeer | None = None
     ipv6_addresses: tuple[str, ...] = ()
+    public_addresses: tuple[str, ...] = ()
+    guards_processes: bool = False  # COMPAT(0.10.0): after an undone upgrade, 0.8.0 would not update those rules
 
 
 class EndpointsUpdate(Model, frozen=True):

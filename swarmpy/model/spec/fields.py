@@ -293,6 +293,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("name", "--publish name", ".name", "Name", FREE, PUBLIC),
         Field("address", "--publish", ".host_ip", "Address", FREE, PUBLIC, extension=True),
         Field("proxy_protocol", "--publish proxy-protocol", ".x-proxy-protocol", "ProxyProtocol", FREE, PUBLIC, extension=True),
+        Field("allow", "--publish allow", ".x-allow", "Allow", FREE, PUBLIC, level=13, extension=True),
         Field("publish", "--expose", "expose", "PublishMode", CHECKED, PUBLIC),
     ),
     RouteSpec: (

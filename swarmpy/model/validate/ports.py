@@ -9,8 +9,10 @@ from typing import Final
 from swarmpy.errors import Problem
 from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, Transport, addresses_conflict
 from swarmpy.model.networking.network import HOST
+from swarmpy.model.networking.port_sources import ANY, PRIVATE
 from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, TaskSpec
 from swarmpy.model.states import EndpointMode, Runtime, enum_name
+from swarmpy.model.validate.routes import check_networks
 
 MAX_PORTS: Final = 1000
 _MAX_PORT_NUMBER: Final = 65_535
@@ -94,6 +96,17 @@ def _check_port(path: str, port: PortSpec) -> Iterator[Problem]:
         yield Problem(f"{path}.app_protocol", "http needs tcp: use protocol http alone")
     yield from _check_proxy_protocol(f"{path}.proxy_protocol", port)
     yield from _check_address(path, port)
+    yield from _check_allow(f"{path}.allow", port)
+
+
+def _check_allow(path: str, port: PortSpec) -> Iterator[Problem]:
+    if port.allow and not port.publish:
+        yield Problem(path, "is set for a port that is not published: remove it, or publish the port")
+    elif not {"0.0.0.0/32", "::/128"}.isdisjoint(port.allow):
+        yield Problem(path, f"no client has the address 0.0.0.0 or `::`: to allow all clients, write {ANY}")
+    elif len(set(port.allow)) < len(port.allow):
+        yield Problem(path, "has a source twice: remove one")
+    yield from check_networks(path, tuple(source for source in port.allow if source not in (ANY, PRIVATE)))
 
 
 def _check_proxy_protocol(path: str, port: PortSpec) -> Iterator[Problem]:

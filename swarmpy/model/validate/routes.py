@@ -90,7 +90,7 @@ def _check_route(path: str, route: RouteSpec) -> Iterator[Problem]:
     yield from _check_path(f"{path}.path", route.path)
     yield from _check_tls(f"{path}.tls", route)
     yield from _check_redirects(f"{path}.redirect_from", route)
-    yield from _check_networks(f"{path}.allow", route.allow)
+    yield from check_networks(f"{path}.allow", route.allow)
     yield from check_options(path, route)
     if route.basic_auth:
         yield from check_config_or_secret_name(f"{path}.basic_auth", route.basic_auth, "secret")
@@ -133,7 +133,7 @@ def _check_redirects(path: str, route: RouteSpec) -> Iterator[Problem]:
         yield Problem(path, "a redirected host is listed twice, or is the route's own host: remove it")
 
 
-def _check_networks(path: str, networks: Sequence[str]) -> Iterator[Problem]:
+def check_networks(path: str, networks: Sequence[str]) -> Iterator[Problem]:
     if len(networks) > MAX_NETWORKS:
         yield Problem(path, f"has {len(networks)} networks: the maximum is {MAX_NETWORKS}")
         return
@@ -161,7 +161,7 @@ def check_edge(edge: EdgeSpec) -> Iterator[Problem]:
                 yield Problem("edge.constraints", f"{text} is not about a node: use one such as node.labels.edge==true")
         except SwarmError as error:
             yield Problem("edge.constraints", error.message)
-    yield from _check_networks("edge.trusted_proxies", edge.trusted_proxies)
+    yield from check_networks("edge.trusted_proxies", edge.trusted_proxies)
     yield from _check_proxy_protocol(edge)
     yield from _check_acme(edge)
     if edge.acme_dns != AcmeDnsSpec():
@@ -174,7 +174,7 @@ def _check_proxy_protocol(edge: EdgeSpec) -> Iterator[Problem]:
         yield from _check_port(f"{path}.{field}", port)
         if spec.sources and edge.ports.count(port) > 1:
             yield Problem(f"{path}.{field}", f"port {port} is used twice for routes: use four different ports")
-    yield from _check_networks(f"{path}.sources", spec.sources)
+    yield from check_networks(f"{path}.sources", spec.sources)
     for network in map(ip_network, filter(_is_canonical_network, spec.sources)):
         if network.prefixlen == 0 or network.overlaps(_IPV4_MAPPED):
             yield Problem(

@@ -127,6 +127,20 @@ class VersionOrigin(Model, frozen=True):
     source: SourceRevision | None = None
 
 
+class PortRules(Model, frozen=True):
+    """The exceptions to the protection of a service's published ports; see `swarmpy.model.deploys.port_rules`.
+
+    Attributes:
+        open_ports: the database ports that stay open to public clients, because they were open before.
+        is_adopted: those ports come from Docker, which bypasses ufw, so a swarm that manages ufw opens them there too.
+        masked_since: the first version to which public clients do not appear as a node; 0 if they still do.
+    """
+
+    open_ports: tuple[str, ...] = ()
+    is_adopted: bool = False
+    masked_since: int = 0
+
+
 class Service(Model, frozen=True):
     """A stored service.
 
@@ -141,6 +155,7 @@ class Service(Model, frozen=True):
         `origin`: whoever writes `spec_version`.
         `kept_ports` (feature level 13; the target ports that the current version's tasks have beyond those of the spec,
             for routes that are moving to other services): whoever changes the task template.
+        `port_rules` (feature level 13; None leaves all ports unprotected): the API, and an automatic rollback.
         `hook_run` (the latest before-update hook): the leader's hook runner.
         `earlier_runs` (feature level 13; the runs that have left `runs`): whoever starts a run.
         `endpoint`: the allocator.
@@ -202,11 +217,16 @@ class Service(Model, frozen=True):
     kept_ports: tuple[int, ...] = ()
     has_remote_database: bool = False
     earlier_runs: RunSummary = RunSummary()
+    port_rules: PortRules | None = None
 
     @property
     def at_most_one(self) -> bool:
         """Whether two tasks must never run at once: the spec says so, or both would write to one database."""
         return self.spec.at_most_one or self.has_remote_database
+
+    @property
+    def masks_clients(self) -> bool:
+        return self.port_rules is not None and self.port_rules.masked_since > 0
 
     @property
     def has_added_volumes(self) -> bool:

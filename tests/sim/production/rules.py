@@ -142,6 +142,8 @@ def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
     assert routes.keys() == model.live.hosts, "rule 5: the nodes serve other hosts than the spec has"
     assert routes[SITE][1].allow == (OFFICE if model.live.is_restricted else ()), "rule 5: the nodes admit others"
     assert bool(routes[SITE][1].forward_auth) == model.live.has_login, "rule 5: an undo changed the login"
+    masks_clients = cluster.entry_node.endpoints.services[cluster.service(WEB).id].masks_clients
+    assert masks_clients, "rule 1: an undo has made the public clients of a new service look like nodes"
     large_headers = get_cluster(cluster.store.view()).spec.edge.large_headers
     assert cluster.entry_node.route_settings.large_headers == large_headers, "rule 5: the limit on headers differs"
 

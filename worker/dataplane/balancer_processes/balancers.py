@@ -42,6 +42,7 @@ class LoadBalancerGroup:
         limits: BalancerLimits,
         on_busy_changed: Callable[[], None],
         on_client_waiting: Callable[[str], None] | None = None,
+        admits: Callable[[ServicePort, str], bool] | None = None,
     ) -> None:
         self._clock = clock
         self._limits = limits
@@ -53,6 +54,7 @@ class LoadBalancerGroup:
             limits=limits,
             on_busy_changed=on_busy_changed,
             on_client_waiting=on_client_waiting,
+            admits=admits,
         )
         self._rotation: deque[LoadBalancerSubprocess | None] = deque([None])  # None is this process
         self._services: dict[str, ServiceEndpoint] = {}

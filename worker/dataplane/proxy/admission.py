@@ -27,9 +27,13 @@ def admit(shared: BalancerState, pool: BackendPool, sock: Socket, is_http: bool,
         kind = HttpConnection if is_http else TcpConnection
         kind(shared, pool, sock, preamble).start()
     else:
-        pool.refused += 1
-        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
-        sock.close()
+        refuse(pool, sock)
+
+
+def refuse(pool: BackendPool, sock: Socket) -> None:
+    pool.refused += 1
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+    sock.close()
 
 
 def hand_over(shared: BalancerState, pool: BackendPool, sock: Socket, is_http: bool, preamble: bytes) -> bool:

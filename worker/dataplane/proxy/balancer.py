@@ -39,6 +39,7 @@ class LoadBalancer:
         on_busy_changed: called soon after `busy()` changes. Several changes may be coalesced.
         on_client_waiting: called with the ID of a service that scales to zero as soon as a client finds no backend, and
             then about once a second while clients wait.
+        admits: returns whether a client address may use a port that has an `allow` list. Without it, none may.
     """
 
     def __init__(
@@ -50,6 +51,7 @@ class LoadBalancer:
         limits: BalancerLimits | None = None,
         on_busy_changed: Callable[[], None],
         on_client_waiting: Callable[[str], None] | None = None,
+        admits: Callable[[ServicePort, str], bool] | None = None,
     ) -> None:
         limits = limits if limits is not None else BalancerLimits()
         self._shared = BalancerState(
@@ -63,6 +65,7 @@ class LoadBalancer:
             connections=set(),
             parting=ExpiryQueue(limits.answer_s),
             on_client_waiting=on_client_waiting,
+            admits=admits,
         )
         self._source = source
         self._on_busy_changed = on_busy_changed
@@ -92,6 +95,7 @@ class LoadBalancer:
         for service_id, endpoint in services.items():
             service = self._service(service_id)
             service.scales_to_zero, service.expects_task = endpoint.scales_to_zero, endpoint.expects_task
+            service.masks_clients = endpoint.masks_clients
         for service_id, ready in backends.items():
             service = self._service(service_id)
             service.set_backends(ready)

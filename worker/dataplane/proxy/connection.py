@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
-from swarmpy.model.networking.endpoints import Backend
-from swarmpy.util.addresses import IPV6_CLIENT_TOS
+from swarmpy.model.networking.endpoints import Backend, ServicePort
+from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
 from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.proxy.api import BalancerLimits, ConnectionRoute
 from swarmpy.worker.dataplane.proxy.deadlines import ExpiryQueue
@@ -53,7 +53,7 @@ class BalancerState:
         parting: UDP flows whose backend was removed from load balancing, but may still respond briefly.
         flowless: set while there are no UDP flows.
         hand_over: offers accepted connections to other processes.
-        on_client_waiting: see `LoadBalancer`.
+        on_client_waiting, admits: see `LoadBalancer`.
     """
 
     loop: asyncio.AbstractEventLoop
@@ -74,6 +74,11 @@ class BalancerState:
     flowless: asyncio.Event = field(default_factory=asyncio.Event)
     hand_over: HandOver | None = None
     on_client_waiting: Callable[[str], None] | None = None
+    admits: Callable[[ServicePort, str], bool] | None = None
+
+    def refuses(self, port: ServicePort, client: str) -> bool:
+        """Return whether a client is outside a port's `allow` list."""
+        return bool(port.allow) and not (self.admits is not None and self.admits(port, client))
 
     def request_wake(self, service: ServiceProxyState, now_s: float) -> None:
         """Request that a service that scales to zero start a task, because a client found no backend."""
@@ -88,11 +93,11 @@ class BalancerState:
             self.left.set()
 
 
-def _peer_tos(sock: Socket) -> int:
+def _peer_tos(sock: Socket, masks_ipv4: bool) -> int:
     try:
-        return client_tos(sock.getpeername()[0])
+        return client_tos(sock.getpeername()[0], masks_ipv4)
     except OSError:  # the client has reset the connection, but what it sent can still be read
-        return IPV6_CLIENT_TOS
+        return PUBLIC_CLIENT_TOS
 
 
 class PendingConnect:
@@ -154,10 +159,13 @@ class ProxyConnection:
         self.held_since_s = 0.0
         self._dial: PendingConnect | None = None
         self._mark_in_bytes = 0
-        # Backend connections for IPv6 clients get an IP TOS mark, which changes the source address that the task sees.
+        # Backend connections for public clients get a TOS mark, which changes the source address that the task sees.
         # Omit the mark with the PROXY protocol: its header has the client's address, and the task must see the node as
         # the sender.
-        self._tos = _peer_tos(sock) if sock.family == socket.AF_INET6 and not preamble else 0
+        masks_ipv4 = pool.service.masks_clients
+        self._tos = (
+            _peer_tos(sock, masks_ipv4) if (masks_ipv4 or sock.family == socket.AF_INET6) and not preamble else 0
+        )
         pool.active += 1
         pool.connections += 1
         pool.service.clients.add(self, shared.clock.monotonic())

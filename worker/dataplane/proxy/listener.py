@@ -9,7 +9,7 @@ from typing import Final
 import structlog
 
 from swarmpy.model.networking.endpoints import AppProtocol, ServiceEndpoint, ServicePort
-from swarmpy.worker.dataplane.proxy.admission import admit, hand_over
+from swarmpy.worker.dataplane.proxy.admission import admit, hand_over, refuse
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.dataplane.proxy.connection import OUT_OF_DESCRIPTORS, BalancerState
 from swarmpy.worker.dataplane.proxy.pool import BackendPool, set_keepalive, set_no_pacing
@@ -64,10 +64,11 @@ class Listener:
     def update(self, service: ServiceEndpoint) -> None:
         """Update this port's settings from `service`. Existing connections are unaffected."""
         for port in service.ports:
-            same = (port.target, port.published, port.transport) == (
+            same = (port.target, port.published, port.transport, port.address) == (
                 self.port.target,
                 self.port.published,
                 self.port.transport,
+                self.port.address,
             )
             if same:
                 self.port = port
@@ -77,6 +78,9 @@ class Listener:
 
     def _on_accepted(self, sock: Socket, peer: Endpoint) -> None:
         shared, pool, version = self._shared, self.pool, self.port.proxy_protocol
+        if shared.refuses(self.port, peer[0]):
+            refuse(pool, sock)
+            return
         first = encode_header(version, peer, self._local_address(sock)) if version else b""
         if shared.hand_over is None or not hand_over(shared, pool, sock, self.is_http, first):
             admit(shared, pool, sock, self.is_http, first)

@@ -12,9 +12,10 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from swarmpy.model.networking.endpoints import Backend, TargetPort, Transport, backends_for
+from swarmpy.model.networking.port_sources import NON_PUBLIC_RANGES
 from swarmpy.model.networking.weights import weighted_cycle
 from swarmpy.model.reports.stats_report import Traffic
-from swarmpy.util.addresses import IPV6_CLIENT_TOS
+from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
 from swarmpy.worker.dataplane.proxy.api import TRANSPORT_NAMES, TrafficCounterRow
 from swarmpy.worker.dataplane.proxy.fair_share import IdleConnectionTracker, TrackedConnection
 from swarmpy.worker.dataplane.proxy.reactor import Socket
@@ -24,6 +25,13 @@ from swarmpy.worker.dataplane.proxy.rotation import RoundRobin
 _STREAM: Final = socket.SOCK_STREAM | socket.SOCK_NONBLOCK
 _CONGESTION: Final = Path("/proc/sys/net/ipv4/tcp_congestion_control")
 _MAX_RETIRED: Final = 1024
+_NON_PUBLIC_PREFIXES: Final = tuple(
+    "".join(f"{byte}." for byte in subnet[0].packed[: subnet.prefixlen // 8])
+    for network in NON_PUBLIC_RANGES
+    if network.version == 4
+    for subnet in network.subnets(-network.prefixlen % 8)
+)
+"""Prefixes such as `10.` and `172.16.`. Parsing each client's address would take several times as long."""
 
 
 class BackendConnection(TrackedConnection, Protocol):
@@ -85,9 +93,11 @@ def set_no_pacing(sock: Socket) -> None:
             return  # Reno is unavailable in this kernel or container; the default works too
 
 
-def client_tos(address: str) -> int:
-    """Return the IP TOS byte for a client's backend connection. It is 0 unless the client is public IPv6 (2000::/3)."""
-    return IPV6_CLIENT_TOS if address.find(":") == len("2000") and address[0] in "23" else 0
+def client_tos(address: str, masks_ipv4: bool) -> int:
+    """Return the TOS byte for a client's backend connection. It is 0 unless the client is public (IPv6: 2000::/3)."""
+    if ":" not in address:
+        return PUBLIC_CLIENT_TOS if masks_ipv4 and not address.startswith(_NON_PUBLIC_PREFIXES) else 0
+    return PUBLIC_CLIENT_TOS if address.find(":") == len("2000") and address[0] in "23" else 0
 
 
 class PooledBackend:
@@ -258,6 +268,7 @@ class ServiceProxyState:
         "clients",
         "expects_task",
         "flows",
+        "masks_clients",
         "next_wake_request_s",
         "pools",
         "scales_to_zero",
@@ -271,6 +282,7 @@ class ServiceProxyState:
         self.source = source
         self.scales_to_zero = False
         self.expects_task = False
+        self.masks_clients = False
         self.next_wake_request_s = 0.0
         self.backends: tuple[Backend, ...] = ()
         self.pools: dict[tuple[int, Transport], BackendPool] = {}

@@ -205,7 +205,7 @@ class UdpRelay:
                 tried += [*refused.refused_by, refused.member]
                 held_until_s = held_until_s or refused.held_until_s
                 refused.fail()
-            if data is None or self._closed:
+            if data is None or self._closed or self.shared.refuses(self.port, client[0]):
                 return None
             flow = None if tried and held_until_s else self._open(client, tried)
             if flow is None:
@@ -290,7 +290,7 @@ class UdpRelay:
             pool.refused += 1
             return None
         try:
-            sock = member.open_datagram_socket(client_tos(client[0]))
+            sock = member.open_datagram_socket(client_tos(client[0], pool.service.masks_clients))
         except OSError as error:
             pool.refused += 1
             if error.errno in OUT_OF_DESCRIPTORS:

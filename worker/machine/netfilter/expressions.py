@@ -39,6 +39,7 @@ MSS_OPTION: Final = 2
 class PacketMetadataKey(enum.IntEnum):
     IN_INTERFACE = 6
     OUT_INTERFACE = 7
+    FAMILY = 15
     PROTOCOL = 16  # layer 4 protocol
 
 
@@ -167,6 +168,18 @@ class LoadPacketBytes:
 
     def attributes(self) -> bytes:
         return u32(1, self.register) + u32(2, self.base) + u32(3, self.offset) + u32(4, self.length)
+
+
+@dataclass(frozen=True)
+class StoreIpv4Header:
+    """Writes the first register over the first `length` bytes of the IPv4 header, and updates its checksum."""
+
+    length: int
+    name: ClassVar[str] = "payload"
+
+    def attributes(self) -> bytes:
+        checksum = u32(6, 1) + u32(7, 10)  # the Internet checksum, and its offset
+        return u32(5, FIRST_REGISTER) + u32(2, PacketHeaderLayer.NETWORK) + u32(3, 0) + u32(4, self.length) + checksum
 
 
 @dataclass(frozen=True)

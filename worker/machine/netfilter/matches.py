@@ -22,6 +22,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
     PacketHeaderLayer,
     PacketMetadataKey,
     RoutingTableLookup,
+    StoreIpv4Header,
     native,
 )
 
@@ -151,6 +152,15 @@ def source_local() -> Expressions:
 def type_of_service(value: int) -> Expressions:
     """Match the DSCP bits of the IPv4 header's type-of-service byte."""
     return LoadPacketBytes(PacketHeaderLayer.NETWORK, 1, 1), MaskRegister(b"\xfc"), CompareRegister(bytes((value,)))
+
+
+def set_type_of_service(value: int) -> Expressions:
+    """Set the DSCP bits. The checksum is computed over pairs of bytes, so the byte before them is rewritten too."""
+    return (
+        LoadPacketBytes(PacketHeaderLayer.NETWORK, 0, 2),
+        MaskRegister(b"\xff\x03", bytes((0, value))),
+        StoreIpv4Header(2),
+    )
 
 
 def protocol(number: int) -> Expressions:

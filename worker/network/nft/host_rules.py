@@ -11,7 +11,7 @@ Each task has its own veth pair, whose host end starts with the node's prefix, a
     forward      accepts published ports and blocks all other traffic to and between tasks, except between
                  standalone containers on the default bridge
     postrouting  masquerades egress traffic, and connections whose replies would otherwise bypass the host; gives the
-                 load balancers' IPv6 clients a source address that is not private
+                 public clients that nodes relay a source address that is not private
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
-from swarmpy.util.addresses import IPV6_CLIENT_ADDRESS, IPV6_CLIENT_TOS, VXLAN_PORT
+from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS, PUBLIC_CLIENT_TOS, VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
     MessageType,
     NetfilterHook,
@@ -277,11 +277,11 @@ def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
     batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
     # Masquerade traffic to a task whose default route is a LAN router, or the task would reply through that router.
     batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
-    # A value in the IP type-of-service field marks the connections that are relayed for IPv6 clients. Trust that mark
-    # only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
-    marked = (*type_of_service(IPV6_CLIENT_TOS), *out_interface(links.prefix))
+    # A value in the IP type-of-service field marks the connections that are relayed for public clients. Trust that
+    # mark only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
+    marked = (*type_of_service(PUBLIC_CLIENT_TOS), *out_interface(links.prefix))
     for from_node in ((source(), NftSetLookup(NODES)), source_local()):
-        batch.add_rule(table, chain, *marked, *from_node, LoadConstant(IPV6_CLIENT_ADDRESS.packed), SourceNat())
+        batch.add_rule(table, chain, *marked, *from_node, LoadConstant(PUBLIC_CLIENT_ADDRESS.packed), SourceNat())
 
 
 def port_key(publication: HostPortForward) -> HostPortKey:

@@ -43,6 +43,8 @@ from swarmpy.worker.network.nft.host_rules import (
 from swarmpy.worker.network.snapshot import PrivatePort
 
 PREFIX: Final = "swarmpy_"
+GUARD_PREFIX: Final = "swarmpy_guard_"
+"""The prefix of the table in `worker/firewall/guard_table.py`."""
 Members = Mapping[str, frozenset[bytes]]
 """The keys in the table's membership sets (nodes, links of internal-only tasks, gateways and so on), by set name."""
 
@@ -86,6 +88,10 @@ class HostNftTable:
     def publications(self) -> frozenset[HostPortForward]:
         """The currently published ports."""
         return frozenset(self._ports.values())
+
+    @property
+    def knows_nodes(self) -> bool:
+        return bool(self._members[NODES])
 
     def ensure(self) -> None:
         """Create or reuse the table. Call this before any other method, and then periodically.

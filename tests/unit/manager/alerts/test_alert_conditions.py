@@ -8,6 +8,7 @@ from swarmpy.model.alerts.issues import Condition
 ONLY_LISTED = {
     Condition.BACKUP_MISSING,
     Condition.CONTROL_LOOP_AWAITED,
+    Condition.DATABASE_PORT_OPEN,
     Condition.MESH_IN_USERSPACE,
     Condition.MESH_MISSING,
     Condition.NODE_LEFT,

@@ -51,6 +51,7 @@ class FakeTaskRuntime:
     programs: FakePrograms = field(default_factory=FakePrograms)
     rebooter: FakeRebooter = field(default_factory=FakeRebooter)
     networks: None = None
+    guard: None = None
     api: None = None
     containers: None = None
     processes: None = None

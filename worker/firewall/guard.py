@@ -1,0 +1,196 @@
+"""The control loop that closes a node's restricted ports and the ports of its plain processes, with or without ufw."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Collection, Iterable, Sequence
+from pathlib import Path
+from typing import Final
+
+import structlog
+
+from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.networking.endpoints import (
+    EndpointsUpdate,
+    HostPort,
+    PublishMode,
+    ServiceEndpoint,
+    ServicePort,
+    Transport,
+)
+from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, is_restricted
+from swarmpy.util.aio.cancellation import run_to_completion
+from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.files import write_atomic
+from swarmpy.worker.dataplane.port_access import NodeRows, port_name
+from swarmpy.worker.firewall import guard_plan
+from swarmpy.worker.firewall.guard_plan import GuardPlan, LocalTask
+from swarmpy.worker.machine.ufw import Ufw, UfwRule
+from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, watch_removals
+
+_NO_RULES: Final = GuardPlan()
+_log = structlog.get_logger()
+
+
+class PortGuard:
+    """Keeps the table of `guard_table` in step with the endpoints and the node's tasks.
+
+    It implements `KernelEndpointState`. It starts from the saved endpoints, so it needs no manager after a reboot.
+
+    Args:
+        record: the path of `GUARDED_PORTS_FILE`.
+        tasks: returns the node's tasks that hold ports, once `recovered` is set.
+        passes_ufw: whether ingress ports pass the host's firewall.
+
+    Attributes:
+        problem: why the rules are not in force; empty if they are.
+    """
+
+    busy: frozenset[str] = frozenset()
+
+    def __init__(
+        self,
+        key: str,
+        record: Path,
+        saved: EndpointsUpdate,
+        tasks: Callable[[], Iterable[LocalTask]],
+        recovered: asyncio.Event,
+        clock: Clock,
+        *,
+        passes_ufw: bool,
+    ) -> None:
+        self._key, self._record, self._tasks, self._recovered = key, record, tasks, recovered
+        self._clock, self._passes_ufw = clock, passes_ufw
+        self._rows = NodeRows()
+        self._services: dict[str, ServiceEndpoint] = {}
+        self._host_mode: dict[str, dict[HostPort, ServicePort]] = {}
+        self._shared: Collection[tuple[str, int, Transport]] = ()
+        self._installed: GuardPlan | None = None if record.exists() else _NO_RULES
+        self._changed, self._lock = asyncio.Event(), asyncio.Lock()
+        self._needs_check = False
+        self.applied, self.problem = 0, ""
+        self.apply_update(saved)
+
+    def reset(self, on_applied: Callable[[], None]) -> None:
+        """Keep the rules until a complete update replaces them."""
+        self.applied = 0
+
+    def apply_update(self, update: EndpointsUpdate) -> None:
+        """Accept an update, and mark it as applied: whatever opens a port calls `enforce` first."""
+        if not update.complete and update.revision < self.applied:
+            return
+        self._rows.apply(update)
+        for service_id in [*self._services] if update.complete else update.removed_services:
+            self._services.pop(service_id, None)
+        for service in update.services:
+            self._services.pop(service.service_id, None)
+            if any(port.published or port.mode is PublishMode.HOST for port in service.ports):
+                self._services[service.service_id] = service
+        self.applied = update.revision
+        self._changed.set()
+
+    def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
+        """Do nothing: an unreachable node must be able to reconnect."""
+
+    def exclude(self, ports: Collection[tuple[str, int, Transport]]) -> None:
+        """Set the published ports that other programs hold."""
+        self._shared = ports
+        self._changed.set()
+
+    async def before_start(self, task: LocalTask) -> None:
+        """Guard the ports of a task that is about to start.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if a restricted port of the task would be open to everyone.
+        """
+        if (task.is_plain_process and task.ports) or any(
+            port.address or port.port == port.target for port in task.ports
+        ):
+            is_enforced = await self.enforce()
+            ports = guard_plan.host_mode_ports(self._services, task).values()
+            if not is_enforced and any(is_restricted(port.allow) for port in ports):
+                raise precondition(f"{self.problem}; publish the port in ingress mode, or with allow=any")
+
+    async def run(self) -> None:
+        """Maintain the table until cancelled. It stays in the kernel afterwards."""
+        while True:
+            await self._changed.wait()
+            await self._reconcile()
+            if self._installed != _NO_RULES:
+                with watch_removals(self._request_check):
+                    while self._installed != _NO_RULES:
+                        await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._changed.wait())
+                        self._needs_check |= not self._changed.is_set()
+                        await self._reconcile()
+
+    def _request_check(self) -> None:
+        self._needs_check = True
+        self._changed.set()
+
+    async def _reconcile(self) -> None:
+        self._changed.clear()
+        await self.enforce()
+        await self._clock.sleep(SETTLE_S)
+
+    async def enforce(self) -> bool:
+        """Bring the table up to date now, and return whether that succeeded."""
+        await self._recovered.wait()
+        async with self._lock:
+            try:
+                plan, ports = await self._plan()
+                if plan != self._installed or self._needs_check:
+                    installed, self._installed, self._needs_check = self._installed, None, False
+                    await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports))
+                    self._installed = plan
+                self.problem = ""
+            except SwarmError as error:
+                problem = f"the nftables rules that guard this node's ports cannot be installed: {error.message}"
+                if problem != self.problem:
+                    _log.error("port_guard_failed", error=error.message)
+                self.problem = problem
+        return not self.problem
+
+    async def _plan(self) -> tuple[GuardPlan, Sequence[ServicePort]]:
+        tasks, group = [*self._tasks()], guard_plan.group_ports
+        # A task keeps a port, and so its rule, after an update has removed the port from the service.
+        self._host_mode = {
+            task.id: self._host_mode.get(task.id, {}) | guard_plan.host_mode_ports(self._services, task)
+            for task in tasks
+        }
+        ports = [port for own in self._host_mode.values() for port in own.values() if is_restricted(port.allow)]
+        ports += guard_plan.ingress_ports(self._services.values(), self._shared)
+        ufw = await asyncio.to_thread(_ufw_rules) if any(port.allow == CLOSED_BY_DEFAULT for port in ports) else ()
+        guards_processes = any(row.guards_processes for row in self._rows.nodes.values())
+        plan = GuardPlan(
+            restricted=group((port, guard_plan.port_sources(port, ufw, passes_ufw=self._passes_ufw)) for port in ports),
+            masked=group((port, ()) for port in guard_plan.masked_ports(self._services.values())),
+            private=frozenset(guard_plan.process_ports(self._services, tasks) if guards_processes else ()),
+        )
+        return plan if plan == _NO_RULES else plan._replace(nodes=self._rows.addresses), ports
+
+    def _install(self, plan: GuardPlan, installed: GuardPlan | None, ports: Sequence[ServicePort]) -> None:
+        # Imported lazily, because a node without published ports or plain processes needs no table.
+        from swarmpy.worker.firewall.guard_table import sync_table
+        from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+
+        if installed is None or plan.restricted != installed.restricted or plan == _NO_RULES:
+            self._record.unlink(missing_ok=True)  # meanwhile, the load balancer checks the clients
+        with NetfilterSocket.open() as sock:
+            sync_table(sock, self._key, plan, installed)
+        if plan != _NO_RULES and not self._record.exists():
+            try:
+                write_atomic(self._record, "\n".join(map(port_name, ports)).encode(), durable=False)
+            except SwarmError as error:  # the disk is full
+                _log.warning("guarded_ports_save_failed", error=error.message)
+
+
+def _ufw_rules() -> Sequence[UfwRule]:
+    """Return the rules of an active ufw that denies by default. Rules that cannot be read open nothing."""
+    ufw = Ufw()
+    try:
+        settings = ufw.settings() if ufw.is_installed() else {}
+        return (
+            ufw.rules() if settings.get("ENABLED") == "yes" and settings.get("DEFAULT_INPUT_POLICY") != "accept" else ()
+        )
+    except SwarmError:
+        return ()

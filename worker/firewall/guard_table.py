@@ -1,0 +1,144 @@
+"""The nftables table that enforces a `GuardPlan`, for IPv4 and IPv6. The functions block.
+
+entrance    runs before any DNAT, so its rules hold for the kernel's ports, the load balancer's, and host-mode ports
+sources-N   drops new connections to a group of restricted ports, except those from its sources
+public      marks the packets of public clients. All packets are marked, since a SYN may be lost and sent again
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from ipaddress import IPv4Address
+from typing import Final
+
+from swarmpy.model.networking.port_sources import NON_PUBLIC_RANGES, IpNetwork
+from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
+from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup, PortNumber
+from swarmpy.worker.machine.netfilter import dump
+from swarmpy.worker.machine.netfilter.batch import (
+    INET,
+    IPV4,
+    IPV6,
+    MessageType,
+    NetfilterHook,
+    NftBaseChain,
+    NftBatch,
+    NftSet,
+    NftSetElement,
+    NftSetField,
+)
+from swarmpy.worker.machine.netfilter.expressions import (
+    ACCEPT,
+    CT_ESTABLISHED,
+    CT_RELATED,
+    DROP,
+    FIRST_WORD,
+    CompareRegister,
+    LoadPacketBytes,
+    LoadPacketMetadata,
+    MaskRegister,
+    NftSetLookup,
+    NftVerdict,
+    NftVerdictCode,
+    PacketHeaderLayer,
+    PacketMetadataKey,
+    RoutingTableLookup,
+    native,
+)
+from swarmpy.worker.machine.netfilter.matches import (
+    LOAD_PORT,
+    PROTOCOLS,
+    Expressions,
+    in_interface,
+    in_state,
+    protocol_port_key,
+    set_type_of_service,
+    source,
+    to_address,
+)
+from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.network.link.names import COMMON_PREFIX
+from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, delete_table
+
+_PRIVATE: Final = "private"
+_PORT_KEY: Final = (NftSetField.PROTOCOL, NftSetField.PORT)
+_FAMILY: Final = {
+    version: (LoadPacketMetadata(PacketMetadataKey.FAMILY), CompareRegister(bytes((family,))))
+    for version, family in ((4, IPV4), (6, IPV6))
+}
+_SOURCE: Final[dict[int, Expressions]] = {
+    4: (*_FAMILY[4], source()),
+    6: (*_FAMILY[6], LoadPacketBytes(PacketHeaderLayer.NETWORK, 8, 16)),
+}
+_TO_OTHER_HOST: Final = (RoutingTableLookup(), CompareRegister(native(1)))  # RTN_UNICAST
+
+
+def sync_table(sock: Netfilter, key: str, plan: GuardPlan, installed: GuardPlan | None) -> None:
+    """Atomically make the table match `plan`. `installed` is the plan of the last successful call, if any.
+
+    Raises:
+        SwarmError: the kernel rejects the change.
+    """
+    table = GUARD_PREFIX + key
+    if plan == GuardPlan():
+        delete_table(sock, table, INET)
+        return
+    batch = _build(table, plan)
+    rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
+    if (
+        installed
+        and plan._replace(private=installed.private) == installed
+        and dump.count_rules(sock, table, INET) == rules
+    ):
+        batch = NftBatch(family=INET)
+        batch.delete_elements(table, _PRIVATE, _elements(installed.private - plan.private))
+        batch.add_elements(table, _PRIVATE, _elements(plan.private - installed.private))
+    if batch:
+        sock.commit(batch)
+
+
+def _build(table: str, plan: GuardPlan) -> NftBatch:
+    batch = NftBatch(family=INET)
+    batch.add_table(table)  # so that the delete cannot fail
+    batch.delete_table(table)
+    batch.add_table(table)
+
+    def add_chain(name: str, rules: Iterable[Expressions], base: NftBaseChain | None = None) -> NftVerdict:
+        batch.add_chain(table, name, base)
+        for rule in rules:
+            batch.add_rule(table, name, *rule)
+        return NftVerdict(NftVerdictCode.JUMP, name)
+
+    def to_ports(name: str, group: PortGroup) -> Expressions:
+        batch.add_set(table, NftSet(name, _PORT_KEY))
+        batch.add_elements(table, name, _elements(group.ports))
+        at = (*_FAMILY[4], *to_address(IPv4Address(group.address))) if group.address else ()
+        return *at, *LOAD_PORT, NftSetLookup(name, FIRST_WORD)
+
+    back = NftVerdict(NftVerdictCode.RETURN)
+    not_public: list[Expressions] = [(*_from(network), back) for network in NON_PUBLIC_RANGES if network.version == 4]
+    mark = add_chain(
+        "public", [*not_public, (*_TO_OTHER_HOST, back), (*_FAMILY[4], *set_type_of_service(PUBLIC_CLIENT_TOS))]
+    )
+    rules: list[Expressions] = [(*in_interface(name), ACCEPT) for name in ("lo\0", COMMON_PREFIX)]
+    rules += [(*to_ports(f"masked-{number}", group), mark) for number, group in enumerate(plan.masked)]
+    rules += [(*in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT), (*_TO_OTHER_HOST, ACCEPT)]
+    for version, field in ((4, NftSetField.ADDRESS), (6, NftSetField.IPV6_ADDRESS)):
+        name = f"nodes{version}"
+        batch.add_set(table, NftSet(name, (field,)))
+        batch.add_elements(table, name, [NftSetElement(node.packed) for node in plan.nodes if node.version == version])
+        rules.append((*_SOURCE[version], NftSetLookup(name), ACCEPT))
+    rules.append((*to_ports(_PRIVATE, PortGroup("", (), plan.private)), DROP))
+    for number, group in enumerate(plan.restricted):
+        check = add_chain(f"sources-{number}", [*((*_from(network), back) for network in group.sources), (DROP,)])
+        rules.append((*to_ports(f"ports-{number}", group), check))
+    add_chain("entrance", rules, NftBaseChain("filter", NetfilterHook.PREROUTING, -150))
+    return batch
+
+
+def _from(network: IpNetwork) -> Expressions:
+    return *_SOURCE[network.version], MaskRegister(network.netmask.packed), CompareRegister(network[0].packed)
+
+
+def _elements(ports: Iterable[PortNumber]) -> list[NftSetElement]:
+    return [NftSetElement(protocol_port_key(PROTOCOLS[kind.name.lower()], port)) for kind, port in sorted(ports)]
