@@ -22,6 +22,7 @@ _SCTP = "sctp"
 _MAX_COMPARED_PORTS = 16
 _HTTP = "http"
 _ALLOW = "x-allow"
+_SCALAR_KEYS = ("target", "published", "protocol", "app_protocol", "mode", "name", "host_ip", "x-proxy-protocol")
 
 
 def parse_ports(
@@ -105,7 +106,7 @@ def _parse_port(node: YamlNode) -> tuple[PortSpec, ...]:
 
 
 def _parse_long_port(entry: dict[str, YamlNode]) -> tuple[PortSpec, ...]:
-    values = {key: text(node) for key, node in entry.items() if node.value is not None and key != _ALLOW}
+    values = {key: text(node) for key, node in entry.items() if node.value is not None and key in _SCALAR_KEYS}
     if any(name.isdecimal() for name in entry):
         return ()  # YAML read `80: 8080` as a mapping; the schema check has reported that
     if "target" not in values:

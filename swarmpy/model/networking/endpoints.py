@@ -45,7 +45,13 @@ class PublishMode(enum.IntEnum):
     HOST = 1
 
 
-class ServicePort(Model, frozen=True):
+class _PortSources(Model, frozen=True, kw_only=True):
+    """Keeps `allow` out of the positional arguments, where it would come before those of `PortSpec`."""
+
+    allow: tuple[str, ...] = ()
+
+
+class ServicePort(_PortSources, frozen=True):
     """A service port that the load balancer serves.
 
     `published` is the port on every node, or 0 if the port is reachable only through the VIP. It is bound to `address`
@@ -62,7 +68,6 @@ class ServicePort(Model, frozen=True):
     name: str = ""
     address: str = ""
     proxy_protocol: int = 0
-    allow: tuple[str, ...] = ()
 
 
 WILDCARD_ADDRESS: Final = "0.0.0.0"

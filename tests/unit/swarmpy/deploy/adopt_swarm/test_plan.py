@@ -7,6 +7,7 @@ from typing import Any
 
 from swarmpy.deploy.adopt_swarm.docker_engine import DockerSwarm
 from swarmpy.deploy.adopt_swarm.plan import ExistingObjects, plan_adoption
+from swarmpy.model.deploys.port_rules import ADOPTED_PORTS_LABEL
 
 
 def service(name: str, **container: Any) -> dict[str, Any]:
@@ -64,3 +65,12 @@ def test_existing_objects_are_skipped() -> None:
     found = plan_adoption(SWARM, present, with_volumes=True)
     assert (found.networks, found.configs, found.labels, found.waiting) == ([], [], {}, [])
     assert [spec.name for spec in found.services] == ["db", "safe"]
+
+
+def test_only_a_service_with_a_published_database_port_is_marked_to_keep_it_open() -> None:
+    rows = [service("db"), service("web")]
+    for row, port in zip(rows, (5432, 80), strict=True):
+        row["Spec"]["EndpointSpec"] = {"Ports": [{"TargetPort": port, "PublishedPort": port}]}
+    swarm = DockerSwarm(networks=[], configs=[], secrets=[], services=rows, nodes=[])
+    found = plan_adoption(swarm, ExistingObjects(), with_volumes=False)
+    assert [ADOPTED_PORTS_LABEL in spec.labels for spec in found.services] == [True, False]
