@@ -113,13 +113,9 @@ class ClusterComponents:
         )
         # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
+        on_shared_ports = None if runtime.guard is None else runtime.guard.exclude
         self.endpoints = EndpointUpdateForwarder(
-            self._connect_data_plane,
-            clock,
-            rng,
-            (*runtime.kernel_tables, *monitors),
-            publishing,
-            None if runtime.guard is None else runtime.guard.exclude,
+            self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing, on_shared_ports
         )
         self.edge = self._make_edge(runtime, identity.node_id)
         if runtime.networks is not None:

@@ -150,12 +150,11 @@ class NodeNetworks:
         self._guards = MeshGuardSync(config.key, mesh, lambda: self.kernel_sync.view, self._problems_checked.set, clock)
         self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
-        probe = partial(task_liveness.probe_ports, source=address, clock=clock)
-        self.publishing = (
-            PortPublisher(dnat_addresses, clock, probe, DnatRouteRecord(self._dnat_record_path))
-            if dnat_addresses
-            else None
-        )
+        self.publishing = self._make_publisher(dnat_addresses) if dnat_addresses else None
+
+    def _make_publisher(self, addresses: Sequence[str]) -> PortPublisher:
+        probe = partial(task_liveness.probe_ports, source=str(self._config.data_address), clock=self._clock)
+        return PortPublisher(addresses, self._clock, probe, DnatRouteRecord(self._dnat_record_path))
 
     @cached_property
     def overlays(self) -> OverlayProber:

@@ -105,8 +105,7 @@ class TaskRunner:
             wait_for_disk, guard_ports: see `TaskOperations`.
         """
         self.contact = contact or ManagerContact(clock)
-        self._executors = executors
-        self._journal = journal
+        self._executors, self._journal = executors, journal
         self._timers = timers
         self._clock = clock
         self._rng = rng

@@ -27,7 +27,7 @@ async def test_the_edit_in_the_note_opens_the_port(project):
         ("x-allow: [0.0.0.0]", "to allow all clients, write any"),
         ("x-allow: office", 'invalid source "office"'),
         ("x-alow: [private]", "spell it x-allow"),
-        ("allow: [private]", "x-allow"),
+        ("allow: [private]", "allow is not a key"),
     ],
 )
 async def test_a_list_that_would_not_work_is_refused(project, keys, message):
