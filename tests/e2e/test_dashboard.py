@@ -33,6 +33,14 @@ pytestmark = [
 
 MARKUP = "\"'><img src=x id=injected onerror=alert(1)><script>alert(1)</script>"
 FAST = UpdateConfig(parallelism=0, monitor_s=0.1)
+STACK = """
+x-swarmpy: {{runtime: process}}
+services:
+  web:
+    command: sleep 600
+    environment: [MODE={replicas}]
+    deploy: {{replicas: {replicas}, update_config: {{monitor: 0.1s}}}}
+"""
 # In one step, so that the click comes before the pause in typing has ended.
 TYPE_AND_CLICK = """([text, selector]) => {
     const input = document.querySelector("#filter input");
@@ -121,15 +129,16 @@ async def test_find_scale_restart_and_roll_back_a_service(site, page):
     await expect(page.locator("#ready")).to_have_text("2 of 2")
 
 
-async def test_roll_back_a_stack(site, page):
-    services = site.client.services
-    spec = shell_service("blog_web", "exec sleep 600", replicas=0, labels={STACK_LABEL: "blog"})
-    written = await services.create(spec, deploy_id="first")
-    await services.update(written.service, replace(spec, mode=ServiceMode(replicas=1)), deploy_id="second")
+async def test_roll_back_a_stack(site, page, tmp_path):
+    services, file = site.client.services, tmp_path / "compose.yaml"
+    for replicas in (0, 1):
+        file.write_text(STACK.format(replicas=replicas))
+        await site.node.cli("stack", "deploy", "-c", str(file), "blog")
     await page.goto(f"{site.url}/stacks")
     await page.get_by_role("link", name="blog", exact=True).click()
     await expect(page.get_by_role("row", name="blog_web")).to_contain_text("Healthy")
 
+    await expect(page.locator("#rollback-stack dt")).to_contain_text(["environment MODE"])
     await confirm(page, "Roll back", "stack rollback blog")
 
     assert (await services.get("blog_web")).service.spec.mode.replicas == 0

@@ -131,6 +131,17 @@ async def test_a_message_in_flight_is_repeated_by_the_next_leader_with_the_same_
     assert first == second
 
 
+async def test_a_failed_test_shows_until_a_message_is_delivered(rig):
+    async with rig.leading():
+        name = await rig.add()
+        rig.failures.append(DeliveryError("HTTP status 404"))
+        with pytest.raises(SwarmError, match="HTTP status 404"):
+            await rig.api.TestReceiver(pb.TestReceiverRequest(ref=name), None)
+        assert (await rig.status()).last_error == "its test failed: HTTP status 404"
+        await rig.set_node(DOWN, for_s=20)
+        assert (await rig.status()).last_error == ""
+
+
 async def test_a_short_recovery_does_not_end_an_alert(rig):
     await rig.add()
     async with rig.leading():
