@@ -17,7 +17,7 @@ from scripts.qualify.soak.periods import ACME_LIFETIME_S, BACKUP_PERIOD_S, LOG_R
 from scripts.qualify.soak.plan import Action
 from scripts.qualify.soak.result import Check
 from scripts.trial.accounting import Period
-from swarmpy.daemon.child import FAILED_RETRY_DELAY_S
+from swarmpy.daemon.child import FAILED_RETRY_DELAY_S, STABLE_S
 from swarmpy.manager.alerts.replicas import STABLE_AFTER_S, STARTUP_GRACE_S
 from swarmpy.manager.backups.plan import FIRST_RETRY_S
 from swarmpy.manager.leadership import control_loops
@@ -36,6 +36,7 @@ _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_FAILED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.BACKUP_UNVERIFIED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.CONTROL_LOOP_FAILED: control_loops.RECOVERY_S,
+    Condition.BACKGROUND_WORK_FAILED: STABLE_S,  # a process that is killed again and again has crashed
 }
 _LASTING: Final = frozenset({Condition.MESH_IN_USERSPACE, Condition.MESH_MISSING})
 """Conditions that describe the test machine or its set-up, and that no repair ends."""

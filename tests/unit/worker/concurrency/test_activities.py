@@ -140,6 +140,7 @@ def network_keys(rig):
 def network_tables(rig):
     sync = KernelNetworkSync("10.0.0.1", TaskNetworkConfigStore(rig.directory), rig.clock, lambda: None)
     sync.apply_update(EndpointsUpdate(revision=1, complete=True))
+    sync.resync()
     return sync.run(SimpleNamespace(apply_changes=rig.returning(frozenset())))
 
 
