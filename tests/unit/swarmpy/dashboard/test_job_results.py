@@ -23,4 +23,4 @@ async def test_a_job_shows_its_state_and_its_last_success(condition, badge):
     async with dashboard(client, clock=clock) as (http, _, _):
         for path in ("/jobs", "/jobs/report"):
             text = (await get(http, path)).text
-            assert badge in text and "Last success" in text and "7h ago" in text
+            assert badge in text and "Last success" in text and "7 h ago" in text
