@@ -173,15 +173,22 @@ class PortGuard:
         from swarmpy.worker.firewall.guard_table import sync_table
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 
-        if installed is None or plan.restricted != installed.restricted or plan == _NO_RULES:
-            self._record.unlink(missing_ok=True)  # meanwhile, the load balancer checks the clients
+        is_new = installed is None or installed == _NO_RULES or plan.restricted != installed.restricted
+        if is_new:
+            self._save_record(())  # meanwhile, the load balancer checks the clients
         with NetfilterSocket.open() as sock:
             sync_table(sock, self._key, plan, installed)
-        if plan != _NO_RULES and not self._record.exists():
-            try:
-                write_atomic(self._record, "\n".join(map(port_name, ports)).encode(), durable=False)
-            except SwarmError as error:  # the disk is full
-                _log.warning("guarded_ports_save_failed", error=error.message)
+        if plan == _NO_RULES:
+            self._record.unlink(missing_ok=True)
+        elif is_new:
+            self._save_record(ports)
+
+    def _save_record(self, ports: Iterable[ServicePort]) -> None:
+        try:
+            write_atomic(self._record, "\n".join(map(port_name, ports)).encode(), durable=False)
+        except SwarmError as error:  # the disk is full
+            _log.warning("guarded_ports_save_failed", error=error.message)
+            self._record.unlink(missing_ok=True)
 
 
 def _ufw_rules() -> Sequence[UfwRule]:
