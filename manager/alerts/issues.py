@@ -485,8 +485,8 @@ def _check_health_checks(service: Service, tasks: Collection[Task], down: Mappin
     if task := next((task for task in noted if task.lacks_check_program and task.node_id not in down), None):
         summary, found = "has a health check that cannot run", advice.for_missing_check_program(service, task)
         yield _IssueDetails(Condition.CHECK_PROGRAM_MISSING, Severity.WARNING, summary, found)
-    elif any(not task.ready_since or task.lacks_check_program for task in noted):  # a new task may lack it too
-        yield Condition.CHECK_PROGRAM_MISSING
+    elif service.is_idle or any(not task.ready_since or task.lacks_check_program for task in noted):
+        yield Condition.CHECK_PROGRAM_MISSING  # the next task may lack it too
 
 
 def _check_failure_patterns(service: Service, tasks: Collection[Task], now: float) -> _Checks:

@@ -105,6 +105,8 @@ def _check_slot(task: Task, history: Sequence[Task], now: float) -> StuckSlot | 
         return StuckSlot(task, crashed, task.attempts_since if task.attempts == task.restarts else 0.0)
     if task.restarts and not task.ready and (unhealthy := _unhealthy_predecessor(task, history)):
         return StuckSlot(task, unhealthy, task.attempts_since)
+    if task.may_be_serving and not task.ready:  # it serves, while its node waits for its check's program
+        return None
     if task.serves_no_port:
         return StuckSlot(task, None, task.created_at) if is_overdue else None
     # A task that was ready earlier does not record when it stopped being ready, so the time is given as 0.

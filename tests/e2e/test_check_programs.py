@@ -33,6 +33,8 @@ async def test_site_serves_after_an_update_to_an_image_without_the_program():
         stateless = ("--name=plain", "-p=30001:8000", "--health-cmd=curl http://localhost:8000/ 2>/dev/null || exit 1")
         with_data = ("--name=data", "--route=web.test:8000,tls=off", "--mount=source=data,target=/data")
         await asyncio.gather(*(node.cli(*create, *own, WITH_CURL, "sh", "-c", SERVE) for own in (stateless, with_data)))
+        hosts = (await node.cli("service", "exec", "plain", "grep", "-w", "localhost", "/etc/hosts")).out
+        assert [line.split()[0] for line in hosts.splitlines() if "localhost" in line.split()] == ["127.0.0.1"]
         await node.cli("service", "update", "-d", f"--image={IMAGE}", "plain")
         await node.cli("service", "update", "-d", "--image=web:bare", "data")
 

@@ -33,7 +33,10 @@ _NAME: Final = re.compile(r"[\w./][\w./+-]{0,254}")
 _SHELLS: Final = ("sh", "ash", "bash", "dash")
 _PREFIXES: Final = ("if", "then", "elif", "else", "fi", "!", "{", "}", "exec", "env")
 _UNSUPPORTED: Final = (".", "source", "eval", "case", "for", "while", "until", "function", "[[")
-_NEUTRAL: Final = frozenset(": [ cd command echo exit export false kill printf set sleep test true".split())  # noqa: SIM905
+_NEUTRAL: Final = (
+    *("cd", "command", "export", "set", "sleep", "test", "["),
+    *("echo", "exit", "false", "kill", "printf", "true", ":"),
+)
 """Commands that only prepare a check or report its result."""
 _LOOKUP: Final = (
     'for name; do path=$(command -v "$name") && case $path in */*) test -x "$path";; esac || echo "$name"; done'

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.alerts.issues import Condition, Severity
 from swarmpy.model.states import UpdateState
 from swarmpy.model.workload.health_policy import MIN_INSTALL_S
 from swarmpy.model.workload.verdict import VerdictState
@@ -49,7 +49,10 @@ class MissingPrograms(FailingChecks):
         (bare,) = (process for process in self._observer.live(name) if process.id not in old)
         expected = {bare.id} if name == UPLOADS else old & {process.id for process in self._observer.live(name)}
         assert self._traffic(name) == expected, f"rule 76: {self._traffic(name)} get the traffic of {name}"
-        await self._pass(MIN_INSTALL_S)
+        await self._pass(MIN_INSTALL_S / 2)
+        critical = [issue for issue in await self.cluster.issues() if issue.severity == Severity.CRITICAL]
+        assert not critical, f"rule 76: {name} serves, but there is {critical}"
+        await self._pass(MIN_INSTALL_S / 2)
         verdict = self.cluster.service(name).current_verdict
         assert (verdict.state, verdict.reason) == (VerdictState.BAD, Reason.CHECK_PROGRAM_MISSING), (
             f"rule 76: {verdict}"

@@ -13,11 +13,13 @@ from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind
 from swarmpy.worker.health.probe import ProbeResult, not_run_result
 from swarmpy.worker.health.programs import find_alternatives, lookup_command
 
+CONTEXT = CheckContext()
+
 
 class FailingTask:
     """Its check fails without any output. Every other command really runs."""
 
-    def __init__(self, *argv, context=CheckContext()):  # noqa: B008
+    def __init__(self, *argv, context=CONTEXT):
         self.check, self.result, self.lookups = (
             HealthCheckConfig(HealthCheckKind.COMMAND, argv),
             ProbeResult(False, code=1),
