@@ -38,7 +38,7 @@ async def scale(client: Client, service_id: str, form: Form) -> list[str] | Pane
     if "may_check" in form:  # a dry run needs the deployer role
         spec = (await client.services.get(service_id)).service.spec
         check = await client.services.check(replace(spec, mode=with_replicas(spec.mode, replicas)))
-        if panel := ask_first(form, check.warnings, "Scale"):
+        if panel := ask_first(form, [*check.warnings, *check.notes], "Scale"):
             return panel
     written = await client.services.scale(service_id, replicas)
     return [f"Scaling {written.service.name} to {replicas}", *written.warnings]
@@ -68,7 +68,7 @@ async def change_image(
     elif "@" not in image:
         warnings.write("The tag is not pinned to a digest, so nodes may run different versions of the image.")
     check = await client.services.check(_with_image(pinned, current))
-    if panel := ask_first(form, [*warnings.getvalue().splitlines(), *check.warnings], "Update"):
+    if panel := ask_first(form, [*warnings.getvalue().splitlines(), *check.warnings, *check.notes], "Update"):
         return panel
     written = await client.services.modify(service_id, partial(_with_image, pinned))
     return [f"Updating {written.service.name} to {image}", *written.warnings]
@@ -113,7 +113,7 @@ async def edit(
         raise SwarmError(
             Code.PERMISSION_DENIED, "\n".join(f"not allowed: {refusal.message}" for refusal in check.refusals)
         )
-    warnings = list(check.warnings)
+    warnings = [*check.warnings, *check.notes]
     if service.spec_revision != _number(form, "revision", MAX_REVISION):
         warnings.append("The service has changed since you opened this form. Only what is listed above changes now.")
     if service.stack:

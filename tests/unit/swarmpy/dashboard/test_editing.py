@@ -144,7 +144,7 @@ async def test_bad_form_changes_nothing(action, form, message):
 
 
 async def test_scaling_asks_first_if_it_has_warnings():
-    (client, _), scaled = editable_client(SpecCheck(warnings=("two tasks would write one volume",))), []
+    (client, _), scaled = editable_client(SpecCheck(notes=("two tasks would write one volume",))), []
 
     async def scale(ref, replicas):
         scaled.append(replicas)
