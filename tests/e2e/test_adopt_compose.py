@@ -36,11 +36,13 @@ services:
     image: box
     restart: always
     stop_grace_period: 5m
+    ports: ["5432:5432"]
     deploy: {update_config: {monitor: 1ms}}
     depends_on: {check: {condition: service_completed_successfully}}
     volumes: [./data:/data, files:/files, /anonymous]
     command: >
       sh -c 'trap "echo stopped >>/files/log; exit" TERM; echo 15 >/data/PG_VERSION; chown 1000 /data/PG_VERSION;
+      httpd -p 5432 -h /files;
       echo started >>/anonymous/log; cat /etc/hostname >>/data/hosts; while :; do sleep 1000 & wait; done'
 volumes:
   files:
@@ -109,11 +111,12 @@ async def test_a_project_is_guarded_handed_back_after_a_failure_and_adopted(tmp_
         assert ((await docker("rm -f peer")).status, await old_state()) == (0, ["running", "always"])
         assert "blog_" not in await run(list_volumes)
 
-        await run(adopt)
+        assert "the database port 5432 of blog_db stays open" in await run(adopt)
         name = hosts.read_text().split()[0]
         assert await read(3) == [*[name] * 3, *["started"] * 3, *["stopped"] * 2, "1000"]
         assert await old_state() == ["exited", "unless-stopped"]
         assert "Service blog_db is up to date" in await run(deploy)
+        assert "database_port_open" in await run("swarmpy alert issues --format json")
 
         await run("swarmpy stack rm blog")
         await run(deploy)

@@ -17,6 +17,7 @@ from swarmpy.compose.schema import EXTENSION_SETTINGS
 
 EXTENSION: Final = "x-swarmpy"
 _PREFIX: Final = "x-"
+_ALLOW: Final = "x-allow"
 _MIN_SIMILARITY: Final = 0.75
 _MIN_WORD_SIMILARITY: Final = 0.8
 """The threshold for keys that are ordinary words, which other tools' keys resemble more easily."""
@@ -26,7 +27,7 @@ _NAMED_SECTIONS: Final = ("services", "networks", "volumes", "secrets", "configs
 
 def find_misplaced_keys(document: YamlNode) -> Iterator[StackDiagnostic]:
     """Yield a warning for each ignored key that was probably meant as one of ours, or an error if it is a near miss
-    of `x-swarmpy` with our settings below it.
+    of `x-swarmpy` with our settings below it, or of a port's `x-allow`.
 
     `document` must come straight from the parser, since later steps forget its anchors.
     """
@@ -44,7 +45,9 @@ def _find(node: YamlNode, path: tuple[str, ...]) -> Iterator[StackDiagnostic]:
     is_valid_level = not path or ".".join(path) == service
     for name, child in node.value.items():
         if not child.defines_anchor and (fix := _near_miss_fix(name, path)):
-            yield StackDiagnostic(child.location, ".".join((*path, name)), f"is ignored: {fix}", is_remark=True)
+            is_refused = _ALLOW in _expected_keys(path) and _similarity(name, _ALLOW) >= _MIN_WORD_SIMILARITY
+            verb = "would leave the port unrestricted" if is_refused else "is ignored"
+            yield StackDiagnostic(child.location, ".".join((*path, name)), f"{verb}: {fix}", is_remark=not is_refused)
             continue
         if not isinstance(child.value, dict | list):
             continue
@@ -88,7 +91,7 @@ def _expected_keys(path: tuple[str, ...]) -> Collection[str]:
         case () | ("services", _, "deploy" | "x-swarmpy"):
             return EXTENSION_SETTINGS
         case ("services", _, item) if item.startswith("ports["):
-            return ("x-proxy-protocol", "x-allow")
+            return ("x-proxy-protocol", _ALLOW)
         case ("secrets", _):
             return (COMMAND_KEY, COMMAND_DIRECTORY_KEY)
         case _:
