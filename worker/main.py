@@ -15,6 +15,8 @@ def main() -> int:
 
     async def serve() -> None:
         # Import here so that an import error is reported as a failure of this process.
+        from swarmpy.worker.containerd.instance import read_containerd_instance
+        from swarmpy.worker.containerd.oci_runtimes import is_new_node
         from swarmpy.worker.machine.host import detect_node_environment
         from swarmpy.worker.worker import Worker
 
@@ -23,6 +25,10 @@ def main() -> int:
             arguments.state_dir, arguments.addr, arguments.data_addr, arguments.mesh_addr
         )
         with lock_directory(node_env.state_dir / "worker"):
+            if is_new_node(node_env.state_dir) and read_containerd_instance(node_env.state_dir).socket is not None:
+                from swarmpy.worker.executor.container.crun_probe import choose_default_runtime
+
+                await choose_default_runtime(node_env.state_dir)
             await Worker(node_env, SystemClock()).run()
 
     malloc.share_one_arena()

@@ -39,7 +39,7 @@ from swarmpy.worker.concurrency.activities import ActivityMonitor
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.concurrency.timers import Timers
 from swarmpy.worker.containerd.instance import read_containerd_instance
-from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
+from swarmpy.worker.containerd.oci_runtimes import OciRuntimes, read_chosen_runtime
 from swarmpy.worker.dataplane.port_access import GUARDED_PORTS_FILE
 from swarmpy.worker.dataplane.store import load_endpoints
 from swarmpy.worker.dataplane.task_dns_client import TaskDnsClient
@@ -145,6 +145,7 @@ class TaskRuntime:
         self.cgroups = _make_cgroups(node_env, clock)
         self._containerd = read_containerd_instance(node_env.state_dir)
         self._node_file = read_node_file(node_env.state_dir)
+        self._oci_runtimes = OciRuntimes(self._node_file, chosen=read_chosen_runtime(node_env.state_dir))
         no_network = networking_unsupported_reason(node_env.data_addr)
         self._machine = self._probe_machine(no_network)
         self._journal_writer = BackgroundWriter()
@@ -199,12 +200,12 @@ class TaskRuntime:
         )
         named = ((kind, names) for kind, names in self._resources.items() if isinstance(names, tuple))
         resources = (f"{RESOURCE_PREFIX}{kind}={name}" for kind, names in named for name in names)
-        permissions = (*read_permissions(node_env.state_dir), *OciRuntimes(self._node_file).capabilities, *resources)
+        permissions = (*read_permissions(node_env.state_dir), *self._oci_runtimes.capabilities, *resources)
         return replace(found, permissions=permissions)
 
     def _make_program_monitor(self) -> ProgramMonitor:
         state_dir, has_containers = self._node_env.state_dir, Capability.CONTAINER in self._machine.capabilities
-        runtimes = OciRuntimes(self._node_file).binaries if has_containers else None
+        runtimes = self._oci_runtimes.binaries if has_containers else None
 
         async def restart_containerd() -> None:
             with closing(AsyncSupervisorClient(socket_path(state_dir))) as supervisor:

@@ -20,7 +20,7 @@ from swarmpy.model.cluster.host_programs import (
     describe_repair,
     faults_for,
 )
-from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.node import CRUN, RUNTIME_PREFIX, Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import blocking_faults, program_uses
 from swarmpy.model.workload.service import Service
@@ -76,7 +76,8 @@ def _uses_on(view: StoreView, node: Node) -> set[str]:
         ProgramUse.BACKUPS: bool(len(view.all(BACKUP_TARGETS))) and (has_data or node.manager is not None),
     }
     for_tasks = (use for service in services if _may_run(service, node) for use in program_uses(service.spec.task))
-    return {*CONTAINERD_USES, *for_tasks, *(use for use in is_used if is_used[use])}
+    crun = f"{RUNTIME_PREFIX}{CRUN}"  # as a node's default, it runs the checks of containers that name no runtime
+    return {*CONTAINERD_USES, crun, *for_tasks, *(use for use in is_used if is_used[use])}
 
 
 def _may_run(service: Service, node: Node) -> bool:

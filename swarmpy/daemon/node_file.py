@@ -28,7 +28,7 @@
     allow-privileged = true                      # allow containers that are not isolated from the host
     allow-devices = ["/dev/fuse", "/dev/dri"]    # devices, and directories of them, that containers may be given
     volume-plugins = ["/run/docker/plugins"]     # plugin search path; default: the same as Docker's
-    runtime = "nvidia"                           # the default OCI runtime; runc if unset
+    runtime = "nvidia"                           # the default OCI runtime; if unset, crun or runc
     [containers.runtimes]                        # available runtimes: a runc-compatible program or a shim
     nvidia = "/usr/bin/nvidia-container-runtime"
     kata = "io.containerd.kata.v2"

@@ -9,6 +9,7 @@ from swarmpy.docker_json.cluster import node_tls
 from swarmpy.docker_json.fragments import Document, generic_rows, resources_document
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.cluster.node import (
+    DEFAULT_RUNTIME_PREFIX,
     RESOURCE_PREFIX,
     RUNC,
     RUNTIME_PREFIX,
@@ -38,6 +39,11 @@ def volume_drivers(description: NodeDescription) -> tuple[str, ...]:
 def runtimes(description: NodeDescription) -> tuple[str, ...]:
     """Return the names of the runtimes that containers may choose on a node."""
     return (RUNC, *_capabilities_with_prefix(description, RUNTIME_PREFIX))
+
+
+def default_runtime(description: NodeDescription) -> str:
+    """Return the name of the runtime of a node's containers that choose none."""
+    return next(iter(_capabilities_with_prefix(description, DEFAULT_RUNTIME_PREFIX)), RUNC)
 
 
 def generic_resources(description: NodeDescription) -> list[Document]:

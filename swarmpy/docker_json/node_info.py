@@ -10,10 +10,10 @@ from swarmpy import __version__
 from swarmpy.docker_json.cluster import cluster_document
 from swarmpy.docker_json.fragments import Document
 from swarmpy.docker_json.identifiers import storage_driver
-from swarmpy.docker_json.node import DRIVERS, generic_resources, runtimes, volume_drivers
+from swarmpy.docker_json.node import DRIVERS, default_runtime, generic_resources, runtimes, volume_drivers
 from swarmpy.docker_json.timestamps import ZERO_TIME, format_timestamp_or_zero
 from swarmpy.linux.host_info import HostInfo
-from swarmpy.model.cluster.node import RUNC, Node
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.results import ClusterInfo, NodeInfo
 from swarmpy.model.spec.container import Container, ContainerStatus
 from swarmpy.model.states import NodeRole
@@ -147,7 +147,7 @@ def info_document(
         "ExperimentalBuild": False,
         "ServerVersion": ENGINE_VERSION,
         "Runtimes": FreeFormMapping({name: {"path": name} for name in runtimes(description)}),
-        "DefaultRuntime": RUNC,
+        "DefaultRuntime": default_runtime(description),
         "Swarm": _swarm_document(node, cluster, nodes),
         "LiveRestoreEnabled": True,
         "Isolation": "",

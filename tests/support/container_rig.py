@@ -32,6 +32,7 @@ from swarmpy.worker.ending import stop_containers
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.cgroups import find_cgroup_mounts, find_hierarchies
 from swarmpy.worker.executor.container.components import ContainerSubsystem
+from swarmpy.worker.executor.container.crun_probe import choose_default_runtime
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.image.importer import Importer
 from swarmpy.worker.logs.store import LogStore
@@ -69,6 +70,8 @@ class ContainerRig:
         self.directory = Path(tempfile.mkdtemp(prefix="rig-"))
         self.containerd.__enter__()
         (self.state / "run").mkdir(parents=True)
+        (self.state / "worker").mkdir()
+        asyncio.run(choose_default_runtime(self.state))
         return self
 
     @property

@@ -201,6 +201,10 @@ class _Records:
             raise SwarmError(Code.ALREADY_EXISTS, f"{container.id} is there")
         self._containerd.records[container.id] = container
 
+    async def get(self, container_id: str) -> Container:
+        self._containerd.record_call("get-record", container_id)
+        return self._containerd.records[container_id]
+
     async def set_spec(self, container_id: str, spec: Mapping[str, object]) -> Container:
         self._containerd.record_call("set-spec", container_id)
         made = replace(self._containerd.records[container_id], spec=spec)

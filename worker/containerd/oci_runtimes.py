@@ -1,20 +1,38 @@
-"""The node's OCI runtimes by name: `runc`, and those configured in `node.toml`."""
+"""The node's OCI runtimes by name: `runc`, `crun` if it is the default, and those configured in `node.toml`."""
 
 from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Mapping
+from pathlib import Path
 from typing import Final, NamedTuple
 
+from swarmpy.daemon.containerd import driver_record_path
 from swarmpy.daemon.node_file import NAME, NodeConfigFile
 from swarmpy.errors import precondition
-from swarmpy.model.cluster.node import RUNC, RUNTIME_PREFIX
+from swarmpy.model.cluster.node import CRUN, DEFAULT_RUNTIME_PREFIX, RUNC, RUNTIME_PREFIX
+from swarmpy.model.spec.seccomp import UNCONFINED
+from swarmpy.model.spec.service_spec import Isolation
 from swarmpy.parsing.gpus import NVIDIA
 from swarmpy.worker.containerd.types import RUNC as RUNC_SHIM
 
+RUNTIME_RECORD: Final = "worker/default-runtime"
+"""Names the default runtime that was chosen when the node was new. Without this file, that is runc."""
 _SHIM_PREFIX: Final = "io.containerd."
 _AUTODETECTED_RUNTIMES: Final = {NVIDIA: "nvidia-container-runtime"}
 """Runtimes that need no configuration: they are available if their binary is installed."""
+
+
+def is_new_node(state_dir: Path) -> bool:
+    """Return whether a node has yet to choose its default runtime. Its first use of containerd ends that time."""
+    return not (state_dir / RUNTIME_RECORD).exists() and not Path(driver_record_path(str(state_dir))).exists()
+
+
+def read_chosen_runtime(state_dir: Path) -> str:
+    try:
+        return (state_dir / RUNTIME_RECORD).read_text().strip()
+    except FileNotFoundError:
+        return ""
 
 
 class OciRuntime(NamedTuple):
@@ -30,15 +48,26 @@ class OciRuntime(NamedTuple):
 
 
 class OciRuntimes:
-    """The OCI runtimes available on a node. `default` is the default runtime's name, empty for runc."""
+    """The OCI runtimes available on a node.
 
-    def __init__(self, file: NodeConfigFile, which: Callable[[str], str | None] = shutil.which) -> None:
+    Attributes:
+        default: the runtime that a container can rely on if it names none; empty for runc.
+        prefers_crun: such a container tries crun first. `default` is then runc, so that it starts without crun too.
+    """
+
+    def __init__(
+        self, file: NodeConfigFile, which: Callable[[str], str | None] = shutil.which, chosen: str = ""
+    ) -> None:
         """
         Args:
             which: looks up a program's path, like `shutil.which`.
+            chosen: the default runtime unless `file` sets one.
         """
-        self.default = "" if file.runtime == RUNC and RUNC not in file.runtimes else file.runtime
-        default_runtime = {self.default: self.default} if self.default else {}
+        name = file.runtime or chosen
+        self._preferred = "" if name == RUNC and RUNC not in file.runtimes else name
+        self.prefers_crun = name == CRUN
+        self.default = "" if self.prefers_crun else self._preferred
+        default_runtime = {self._preferred: self._preferred} if self._preferred else {}
         detected = {name: program for name, program in _AUTODETECTED_RUNTIMES.items() if which(program)}
         self._programs: Mapping[str, str] = {**default_runtime, **detected, **file.runtimes}
         self._which = which
@@ -46,7 +75,16 @@ class OciRuntimes:
     @property
     def capabilities(self) -> tuple[str, ...]:
         """The node capabilities that advertise these runtimes."""
-        return tuple(f"{RUNTIME_PREFIX}{name}" for name in self._programs)
+        default = (f"{DEFAULT_RUNTIME_PREFIX}{self._preferred}",) if self._preferred else ()
+        return (*(f"{RUNTIME_PREFIX}{name}" for name in self._programs), *default)
+
+    def tries_crun(self, isolation: Isolation) -> bool:
+        """Return whether a new container gets crun although it names no runtime.
+
+        A user's seccomp profile relies on runc, which makes the system calls that are newer than it fail with ENOSYS.
+        """
+        is_suitable = self.prefers_crun and not isolation.runtime and isolation.seccomp in ("", UNCONFINED)
+        return is_suitable and self._which(self._programs[CRUN]) is not None
 
     @property
     def binaries(self) -> Mapping[str, str]:

@@ -11,7 +11,7 @@ from typing import Any, Final
 from swarmpy.errors import precondition
 from swarmpy.model.spec.seccomp import Condition, Rule, parse_kernel_version, parse_profile
 from swarmpy.worker.oci.inputs import NodeContainerFeatures
-from swarmpy.worker.oci.syscalls import ALWAYS_ALLOWED, BY_ARCHITECTURE, BY_CAPABILITY, SOCKET_FAMILIES
+from swarmpy.worker.oci.syscalls import ALWAYS_ALLOWED, BY_ARCHITECTURE, BY_CAPABILITY, NEVER_ALLOWED, SOCKET_FAMILIES
 
 _ALLOW: Final = "SCMP_ACT_ALLOW"
 _DENY: Final = "SCMP_ACT_ERRNO"
@@ -31,17 +31,26 @@ _DOCKER_ARCH_NAMES: Final[Mapping[str, str]] = MappingProxyType({"x86_64": "amd6
 _PERSONALITIES: Final = (0x0, 0x0008, 0x20000, 0x20008, 0xFFFFFFFF)
 """The allowed `personality` arguments: Linux, 32-bit, uname 2.6, both of those, and querying the current value."""
 
+_DENIED_PERSONALITIES: Final = 0xFFC0000
+"""The flags from ADDR_NO_RANDOMIZE to ADDR_LIMIT_3GB, which debuggers and `setarch` ask for."""
+_SOCKET_FAMILY_COUNT: Final = 64
+
 _CLONE_NAMESPACES: Final = 0x7E020000
 """Every CLONE_NEW* flag but CLONE_NEWTIME, which clone cannot be given."""
 
 
 @cache
-def default_profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any] | None:
+def default_profile(
+    arch: str, capabilities: frozenset[str], *, has_enosys_stub: bool = True
+) -> Mapping[str, Any] | None:
     """Return the default profile, or None for an unsupported architecture. The result is cached; do not modify it.
 
     Args:
         arch: as in `uname -m`, but `arm64` for aarch64.
         capabilities: the container's capabilities.
+        has_enosys_stub: the runtime makes system calls that are newer than its libseccomp fail with ENOSYS, as runc
+            does. Only then does a libc fall back to older ones. Otherwise ENOSYS is the profile's default, and the
+            known calls get their EPERM from rules. Both variants allow the same calls.
     """
     if arch not in _ARCHITECTURES:
         return None
@@ -51,17 +60,34 @@ def default_profile(arch: str, capabilities: frozenset[str]) -> Mapping[str, Any
     rules = [_allow_rule(sorted(named))]
     rules += _allow_values("socket", SOCKET_FAMILIES)
     rules += _allow_values("personality", _PERSONALITIES)
+    flags_at = 1 if arch == "s390x" else 0
     if _CAP_SYS_ADMIN not in capabilities:
-        flags_at = 1 if arch == "s390x" else 0
         rules.append(_allow_rule(["clone"], _masked_argument(flags_at, _CLONE_NAMESPACES, 0)))
         # seccomp cannot inspect clone3's flags behind their pointer. ENOSYS makes libc fall back to clone.
         rules.append({"names": ["clone3"], "action": _DENY, "errnoRet": errno.ENOSYS})
     return {
         "defaultAction": _DENY,
-        "defaultErrnoRet": errno.EPERM,
+        "defaultErrnoRet": errno.EPERM if has_enosys_stub else errno.ENOSYS,
         "architectures": list(_ARCHITECTURES[arch]),
-        "syscalls": rules,
+        "syscalls": rules if has_enosys_stub else rules + _deny_rules(named, flags_at),
     }
+
+
+def _deny_rules(allowed: set[str], flags_at: int) -> list[dict[str, Any]]:
+    """Return rules that give EPERM to the known calls and arguments that the default profile does not allow."""
+    known = {*NEVER_ALLOWED, *(name for names in BY_CAPABILITY.values() for name in names)}
+    rules = [_allow_rule(sorted(known - allowed - {"clone", "clone3"}))]
+    rules += _allow_values("socket", set(range(_SOCKET_FAMILY_COUNT)).difference(SOCKET_FAMILIES))
+    rules += [
+        _allow_rule(["personality"], _masked_argument(0, bit | 1 << 31, bit)) for bit in _bits(_DENIED_PERSONALITIES)
+    ]
+    if "clone" not in allowed:
+        rules += [_allow_rule(["clone"], _masked_argument(flags_at, bit, bit)) for bit in _bits(_CLONE_NAMESPACES)]
+    return [{**rule, "action": _DENY, "errnoRet": errno.EPERM} for rule in rules]
+
+
+def _bits(mask: int) -> list[int]:
+    return [1 << position for position in range(mask.bit_length()) if mask >> position & 1]
 
 
 def convert_profile(text: str, features: NodeContainerFeatures, capabilities: frozenset[str]) -> dict[str, Any]:

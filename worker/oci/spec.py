@@ -122,20 +122,20 @@ def _build_linux(task: TaskSpec, inputs: OciSpecInputs, features: NodeContainerF
         linux["rootfsPropagation"] = propagation
     if inputs.devices:
         linux["devices"] = device_nodes(inputs.devices)
-    seccomp = _build_seccomp(isolation, features, frozenset(_capabilities(task.container, features)))
+    seccomp = _build_seccomp(isolation, inputs, features, frozenset(_capabilities(task.container, features)))
     if seccomp is not None:
         linux["seccomp"] = seccomp
     return linux
 
 
 def _build_seccomp(
-    isolation: Isolation, features: NodeContainerFeatures, granted: frozenset[str]
+    isolation: Isolation, inputs: OciSpecInputs, features: NodeContainerFeatures, granted: frozenset[str]
 ) -> Mapping[str, Any] | None:
     if isolation.seccomp not in ("", UNCONFINED):
         return convert_profile(isolation.seccomp, features, granted)
     if isolation.seccomp or isolation.privileged or not features.seccomp:
         return None
-    return default_profile(features.arch, granted)
+    return default_profile(features.arch, granted, has_enosys_stub=inputs.runtime_has_enosys_stub)
 
 
 def _build_namespaces(

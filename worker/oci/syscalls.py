@@ -133,6 +133,12 @@ BY_CAPABILITY: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
 )
 """System calls allowed only if the container has the capability that the kernel requires for them."""
 
+NEVER_ALLOWED: Final = _split(
+    "add_key keyctl request_key io_uring_enter io_uring_register io_uring_setup kexec_file_load kexec_load"
+    " migrate_pages move_pages pivot_root swapoff swapon sysfs uselib userfaultfd ustat vm86 vm86old"
+)
+"""The other system calls that a current kernel may have, apart from obsolete ones of 32-bit programs."""
+
 BY_ARCHITECTURE: Final[Mapping[str, tuple[str, ...]]] = MappingProxyType(
     {
         "x86_64": _split("arch_prctl modify_ldt"),

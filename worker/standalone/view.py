@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.docker_json.identifiers import to_docker_id
 from swarmpy.errors import SwarmError, invalid, not_found
+from swarmpy.model.cluster.node import CRUN
 from swarmpy.model.networking.endpoints import host_mode_ports
 from swarmpy.model.spec.container import (
     CheckResult,
@@ -50,6 +51,7 @@ class RuntimeDetails:
     checks: tuple[CheckResult, ...] = ()
     failed_checks: int = 0
     hostname: str = ""
+    has_default_crun: bool = False
 
 
 def standalone_container_view(record: ContainerRecord, status: TaskStatus | None, details: RuntimeDetails) -> Container:
@@ -58,7 +60,7 @@ def standalone_container_view(record: ContainerRecord, status: TaskStatus | None
     Args:
         status: the task runner's status for its current run.
     """
-    config = record.config
+    config = _with_runtime(record.config, details)
     passes = status is not None and status.state is TaskState.RUNNING and status.ready
     has_check = record.has_check and (record.is_running or bool(record.started_run))
     health, output = container_health(status, has_check=has_check, passes=passes, ended=not record.is_running)
@@ -92,6 +94,15 @@ def standalone_container_view(record: ContainerRecord, status: TaskStatus | None
         gateway=details.gateway if record.is_running else "",
         hostname=details.hostname,
     )
+
+
+def _with_runtime(config: ContainerConfig, details: RuntimeDetails) -> ContainerConfig:
+    """Return a config that names crun if the container got that runtime from its node."""
+    if not details.has_default_crun:
+        return config
+    replace, container = msgspec.structs.replace, config.task.container
+    container = replace(container, isolation=replace(container.isolation, runtime=CRUN))
+    return replace(config, task=replace(config.task, container=container))
 
 
 def effective_mounts(container_id: str, requested: Iterable[Mount], image: ImageConfig | None) -> tuple[Mount, ...]:
@@ -184,7 +195,7 @@ def service_container_view(task: Assignment, status: TaskStatus, details: Runtim
     return Container(
         id=task.id,
         name=task.name,
-        config=ContainerConfig(task=spec),
+        config=_with_runtime(ContainerConfig(task=spec), details),
         created_at=details.created_at or status.at,
         command=details.command or (*spec.container.command, *spec.container.args),
         state=ContainerState(

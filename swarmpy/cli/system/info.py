@@ -201,6 +201,7 @@ def _docker_lines(document: Mapping[str, Any]) -> Iterator[str]:
     yield f" Logging Driver: {document['LoggingDriver']}"
     yield f" Cgroup Driver: {document['CgroupDriver']}"
     yield f" Runtimes: {' '.join(document['Runtimes'])}"
+    yield f" Default Runtime: {document['DefaultRuntime']}"
     if "name=apparmor" in document["SecurityOptions"]:
         yield " AppArmor: enabled"
     yield f" OSType: {document['OSType']}"

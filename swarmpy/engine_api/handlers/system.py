@@ -6,7 +6,6 @@ from typing import Any, Final
 
 from aiohttp import web
 
-from swarmpy.daemon.node_file import read_node_file
 from swarmpy.docker_json.container_summary import container_summary
 from swarmpy.docker_json.image import image_summary
 from swarmpy.docker_json.node_info import info_document, swarm_status, version_document
@@ -19,7 +18,6 @@ from swarmpy.engine_api.handlers.images import shared_sizes
 from swarmpy.engine_api.registry_auth import parse_auth_config
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux.host_info import read_machine_info
-from swarmpy.model.cluster.node import RUNC
 from swarmpy.model.spec.container import Container
 from swarmpy.model.spec.image import LocalImage
 from swarmpy.util.suppress import suppress_code
@@ -63,7 +61,6 @@ async def info(call: ApiCall) -> web.Response:
     document = info_document(node, containers, len(images), cluster, nodes, read_machine_info(), call.engine.now())
     document["Swarm"]["Error"] = document["Swarm"]["Error"] or problem
     document["DockerRootDir"] = str(call.engine.state_dir)
-    document["DefaultRuntime"] = read_node_file(call.engine.state_dir).runtime or RUNC
     return json_response(document)
 
 

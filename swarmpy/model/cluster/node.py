@@ -39,6 +39,9 @@ VOLUME_DRIVER_PREFIX: Final = "volume-driver:"
 """Prefix of the capability to mount volumes of the named driver. `local` needs none."""
 
 RUNC: Final = "runc"
+CRUN: Final = "crun"
+DEFAULT_RUNTIME_PREFIX: Final = "default-runtime:"
+"""Prefix of the capability that names a node's default runtime, unless that is `runc`."""
 RUNTIME_PREFIX: Final = "runtime:"
 """Prefix of the capability to run containers with the named runtime. `runc` needs none."""
 

@@ -89,10 +89,14 @@ class AbortedStartTracker:
         if now_s - self._since_s.setdefault(task_id, now_s) < ROLLBACK_TIMEOUT_S or not self.bundles.is_dir():
             return
         _log.warning("aborted_start_cleared", task=task_id, after_s=round(now_s - self._since_s[task_id]))
+        await self.clear(task_id)
+        self.forget(task_id)
+
+    async def clear(self, task_id: str) -> None:
+        """Kill the shim of a start that has failed, and delete its cgroups and files."""
         await asyncio.to_thread(kill_shim, self._namespace, task_id)
         await self._cgroups.remove(task_id)
         await asyncio.to_thread(self._remove_leftovers, task_id)
-        self.forget(task_id)
 
     def forget(self, task_id: str) -> None:
         """Stop tracking a container that is no longer blocked."""

@@ -28,7 +28,7 @@ from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operati
 from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.containerd.client import ContainerdConnection
 from swarmpy.worker.containerd.instance import containerd_namespace
-from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
+from swarmpy.worker.containerd.oci_runtimes import OciRuntimes, read_chosen_runtime
 from swarmpy.worker.containerd.storage_driver import choose_driver
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
@@ -311,7 +311,7 @@ class ContainerSubsystem:
             node=node,
             features=detect_features(node().platform.arch),
             permit=partial(check_permitted, state_dir=state_dir),
-            runtimes=OciRuntimes(file),
+            runtimes=OciRuntimes(file, chosen=read_chosen_runtime(state_dir)),
             cgroup=cgroups.path,
         )
 

@@ -1,4 +1,4 @@
-"""Runs tasks as containers, through containerd, its shim and runc."""
+"""Runs tasks as containers, through containerd, its shim and an OCI runtime."""
 
 from __future__ import annotations
 
@@ -16,13 +16,14 @@ import structlog
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
 from swarmpy.model.cluster.host_programs import ProgramUse, faults_for
+from swarmpy.model.cluster.node import CRUN, RUNTIME_PREFIX
 from swarmpy.model.networking import network
 from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.placement.required_capabilities import program_uses, runtime_use
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.reasons import COMMAND_REASONS, Reason
-from swarmpy.util.aio.cancellation import race
+from swarmpy.util.aio.cancellation import race, run_to_completion
 from swarmpy.util.clock import Clock
 from swarmpy.util.units import is_whole_number
 from swarmpy.worker.assignments import Assignment
@@ -44,6 +45,7 @@ from swarmpy.worker.executor.container.start_errors import (
     BLOCKED_BY_ABORTED_START,
     is_aborted_start_error,
     is_runtime_error,
+    is_runtime_refusal,
     translate_start_error,
 )
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
@@ -199,11 +201,11 @@ class ContainerExecutor:
             _, _, host_files = attached
             mounts += await self._preparer.provide_archives(assignment, user, files.sent, (*mounts, *host_files))
             mounts += self._sent.mounts(assignment)
-            shared_namespaces = await self._preparer.shared_namespace_paths(assignment)
-            spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, shared_namespaces)
+            joined = await self._preparer.shared_namespace_paths(assignment)
+            spec = self._preparer.build_oci_spec(assignment, image, user, attached, mounts, devices, joined, files)
             await run_disk_write(files.save_spec, spec)
             self._probes.forget(assignment.id)
-            await self._preparer.save_record(assignment, image, spec)
+            await self._preparer.save_record(assignment, image, spec, files)
         except BaseException:
             if not existing_ports:
                 self._release_ports(assignment, ports)  # the caller does not know these ports yet
@@ -227,7 +229,7 @@ class ContainerExecutor:
             image = await self._ensure_image(assignment)
             root = await self._images.snapshot(assignment.id, image)
             await self._preparer.mounts.create_volumes(assignment, image, root.mounts)
-            await self._preparer.save_record(assignment, image, {})
+            await self._preparer.save_record(assignment, image, {}, self._files(assignment.id))
         return image
 
     async def _ensure_image(self, assignment: Assignment) -> Image:
@@ -276,7 +278,6 @@ class ContainerExecutor:
     async def start(self, assignment: Assignment, host_ports: tuple[HostPort, ...]) -> StartedProcess:
         task_id = assignment.id
         log = self._open_log(assignment)
-        tty = assignment.version.task.container.tty
         await self._outputs.hold(task_id)
         root = self._roots.pop(task_id, None) or await self._images.mounts(task_id)
         await self._image_volumes.take_over(assignment, self._files(task_id))
@@ -284,14 +285,7 @@ class ContainerExecutor:
         hidden_files = "; ".join(filter(None, (await self._sent.attach(assignment), hidden_files)))
         async with self._start_semaphore.acquire():
             try:
-                pid = await self._client.tasks.create(
-                    task_id,
-                    rootfs=root,
-                    stdin=str(self._files(task_id).stdin_fifo()) if assignment.stdin else "",
-                    stdout=str(log.fifo(Stream.STDOUT)),
-                    stderr="" if tty else str(log.fifo(Stream.STDERR)),
-                    terminal=tty,
-                )
+                pid = await self._create_task(assignment, root, log)
                 started = await self._start_created_task(task_id, pid)
             except SwarmError as error:
                 if error.code is not Code.ALREADY_EXISTS or is_aborted_start_error(error):
@@ -299,6 +293,28 @@ class ContainerExecutor:
                 started = await self._resume_start(task_id)
             self._aborted_starts.forget(task_id)
             return replace(started, hidden_files=hidden_files)
+
+    async def _create_task(self, assignment: Assignment, root: tuple[Mount, ...], log: TaskLog) -> int:
+        """Create the containerd task and return its PID. If crun is the default and fails, runc gets one try."""
+        task_id, tty, files = assignment.id, assignment.version.task.container.tty, self._files(assignment.id)
+        create = partial(
+            self._client.tasks.create,
+            task_id,
+            rootfs=root,
+            stdin=str(files.stdin_fifo()) if assignment.stdin else "",
+            stdout=str(log.fifo(Stream.STDOUT)),
+            stderr="" if tty else str(log.fifo(Stream.STDERR)),
+            terminal=tty,
+        )
+        try:
+            return await create()
+        except SwarmError as error:
+            if not is_runtime_refusal(error) or not files.crun_marker.exists():
+                raise
+            _log.info("crun_failed_trying_runc", task=task_id, error=error.message)
+        await self._aborted_starts.clear(task_id)  # the next start would otherwise reuse the shim that is exiting
+        await run_to_completion(self._preparer.switch_to_runc(task_id, files))
+        return await create()
 
     async def _explain_failed_start(self, assignment: Assignment, error: SwarmError) -> SwarmError:
         """Return the error for a failed start. If a program on the node, such as runc, is broken, report that."""
@@ -440,7 +456,7 @@ class ContainerExecutor:
     async def _run_check_command(
         self, assignment: Assignment, files: ContainerFiles, check: HealthCheckConfig
     ) -> ProbeResult:
-        uses = (runtime_use(assignment.version.task),)
+        uses = (f"{RUNTIME_PREFIX}{CRUN}" if files.crun_marker.exists() else runtime_use(assignment.version.task),)
         if (error := await self._programs.find_error(uses)) is not None:
             raise error
         result = await self._probes.run(assignment.id, files, check)

@@ -79,6 +79,8 @@ class ContainerFiles:
         self.sent = WritableCopies(task_directory)
         # This file exists once any data that the stopped task wrote outside its named volumes has been saved.
         self.searched_marker = self.root / "searched"
+        # This file exists while the container has crun as the node's default runtime. It mirrors containerd's record.
+        self.crun_marker = self.root / "crun"
 
     def renamed_marker(self, anonymous_volume: str) -> Path:
         """Return the marker file that records that an anonymous volume of the running task was renamed."""
@@ -165,6 +167,15 @@ class ContainerFiles:
         with contextlib.suppress(OSError):
             return (self.root / "image.json").stat().st_mtime
         return 0.0
+
+    def set_crun_marker(self, *, exists: bool) -> None:
+        try:
+            if exists:
+                self.crun_marker.touch()
+            else:
+                self.crun_marker.unlink(missing_ok=True)
+        except OSError as error:
+            raise disk_error(self.crun_marker, error) from error
 
     def save_history(self, history: FileHistory) -> None:
         write_atomic(self.root / "history.json", msgspec.json.encode(history), durable=False)

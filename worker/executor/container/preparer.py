@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import Code, SwarmError, precondition
+from swarmpy.model.cluster.node import CRUN, RUNC
 from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.spec.container import HostConfig
 from swarmpy.model.spec.kernel import DOMAIN_NAME
@@ -53,6 +54,9 @@ from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname
 
 _LABEL_PREFIX: Final = "swarmpy"
+_TRIES_CRUN_LABEL: Final = f"{_LABEL_PREFIX}.tries-crun"
+_MAX_PIDS: Final = 4 * 1024 * 1024
+"""The kernel's highest PID limit. It stands for none where crun 1.8 would write -1, which cgroup v1 rejects."""
 
 
 class ContainerPreparer:
@@ -274,9 +278,8 @@ class ContainerPreparer:
 
     def updated_resources(self, task: TaskSpec, host_config: HostConfig, before: TaskSpec) -> dict[str, Any]:
         """Return the OCI resources for updating a running container, without device rules."""
-        pids_reset = (
-            {"pids": {"limit": -1}} if before.limits.pids else {}
-        )  # reset the PID limit only if one was set, since some crun versions reject -1 on cgroup v1
+        unlimited = _MAX_PIDS if CRUN in self.runtimes.binaries and not self._features.unified else -1
+        pids_reset = {"pids": {"limit": unlimited}} if before.limits.pids else {}
         wanted = {**pids_reset, **build_resources(task, self._features, (), host_config)}
         del wanted["devices"]
         return wanted
@@ -290,6 +293,7 @@ class ContainerPreparer:
         mounts: tuple[BindMountSpec | TmpfsMountSpec, ...],
         devices: tuple[Device, ...],
         joined: Mapping[str, str],
+        files: ContainerFiles,
     ) -> dict[str, Any]:
         """Build the container's OCI runtime spec."""
         task = assignment.version.task
@@ -303,6 +307,8 @@ class ContainerPreparer:
         env |= self._files.variables(assignment)
         env.setdefault("HOME", user.home)
         builtin_mounts = (*names, *_init_mounts(task.container.init))
+        isolation = task.container.isolation
+        is_crun = isolation.runtime == CRUN or self.runtimes.tries_crun(isolation) or files.crun_marker.exists()
         bundle = OciSpecInputs(
             hostname=node_env["HOSTNAME"],
             user=user,
@@ -313,14 +319,19 @@ class ContainerPreparer:
             devices=devices,
             host_config=assignment.host_config,
             joined=joined,
-            runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).supports_recursive_read_only,
+            runtime_has_rro=self.runtimes.find(isolation.runtime).supports_recursive_read_only,
+            runtime_has_enosys_stub=not is_crun,
         )
         return build_spec(task, image.config, bundle, self.features)
 
-    async def save_record(self, assignment: Assignment, image: Image, spec: dict[str, Any]) -> None:
-        """Create the container's containerd record, or update the spec of the existing one."""
+    async def save_record(
+        self, assignment: Assignment, image: Image, spec: dict[str, Any], files: ContainerFiles
+    ) -> None:
+        """Create the container's containerd record, or update the spec of the existing one, which keeps its runtime."""
         stop_signal = signal_number(assignment.version.task.container.stop_signal or image.config.stop_signal)
-        runtime = self.runtimes.find(assignment.version.task.container.isolation.runtime)
+        isolation = assignment.version.task.container.isolation
+        tries_crun = self.runtimes.tries_crun(isolation)
+        runtime = self.runtimes.find(CRUN if tries_crun else isolation.runtime)
         record = Container(
             id=assignment.id,
             image=image.name,
@@ -330,6 +341,7 @@ class ContainerPreparer:
                 f"{_LABEL_PREFIX}.service.id": assignment.service_id,
                 STOP_SIGNAL_LABEL: str(stop_signal),
                 STOP_GRACE_LABEL: f"{assignment.version.task.container.stop_grace_period_s:g}",
+                **({_TRIES_CRUN_LABEL: "true"} if tries_crun else {}),
             },
             spec=spec,
             snapshotter=self._images.snapshotter,
@@ -342,7 +354,19 @@ class ContainerPreparer:
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
-            await self._client.containers.set_spec(assignment.id, spec)
+            record = await self._client.containers.set_spec(assignment.id, spec)
+        if _TRIES_CRUN_LABEL in record.labels and not files.crun_marker.exists():
+            await run_disk_write(files.set_crun_marker, exists=True)
+
+    async def switch_to_runc(self, task_id: str, files: ContainerFiles) -> None:
+        """Give runc a container that crun could not create. containerd cannot change the runtime of a record."""
+        record, runtime = await self._client.containers.get(task_id), self.runtimes.find(RUNC)
+        labels = {key: value for key, value in record.labels.items() if key != _TRIES_CRUN_LABEL}
+        await run_disk_write(files.set_crun_marker, exists=False)
+        await self._client.containers.delete(task_id)
+        await self._client.containers.create(
+            replace(record, labels=labels, runtime=runtime.shim, runc=RuncOptions(binary_name=runtime.program))
+        )
 
 
 def _check_shared_attachment(attachment: Attachment | None, other: str) -> Attachment:

@@ -63,11 +63,12 @@ _IN_CONTAINER_PATTERN: Final = re.compile(r"start(?:ing)? container process|\b(?
 # runc reports these with the same prefix, but they are failures of the node's kernel.
 _IN_KERNEL_PATTERN: Final = re.compile(r"adding pid \d+ to cgroups|seccomp filter into kernel|create session key")
 _INVALID_NETNS: Final = "invalid netns path"
+_ID_IN_USE: Final = r"container (?:with given ID|`[^`\s]+`) already exists"
 _BUNDLE: Final = r"/io\.containerd\.runtime\.v2\.task/[^/\s]+/[^/\s:]+"
 # Matches errors about the OCI bundle directory or its direct entries, but not about files in the container's rootfs.
 # They occur if an earlier start has already created these files, or if the rollback of that start is deleting them now.
 _ABORTED_START_PATTERN: Final = re.compile(
-    rf"{_BUNDLE}(?:/[^/\s:]+)?: (?:file exists|no such file or directory)|container with given ID already exists"
+    rf"{_BUNDLE}(?:/[^/\s:]+)?: (?:file exists|no such file or directory)|{_ID_IN_USE}"
 )
 _ERROR_PREFIX_PATTERN: Final = re.compile(
     r"^.*?(?:OCI runtime \w+ failed|failed to create shim task|failed to create shim): "
@@ -82,6 +83,11 @@ def is_aborted_start_error(error: SwarmError) -> bool:
 def is_runtime_error(error: SwarmError) -> bool:
     """Return whether the error came from the OCI runtime. If so, containerd was able to start its shim."""
     return _RUNTIME_ERROR_PATTERN.search(error.message) is not None
+
+
+def is_runtime_refusal(error: SwarmError) -> bool:
+    """Return whether the OCI runtime has definitely not created a container, so that another runtime may try."""
+    return is_runtime_error(error) and not error.retryable and not re.search(_ID_IN_USE, error.message)
 
 
 def is_containers_fault(error: SwarmError) -> bool:
