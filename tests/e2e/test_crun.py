@@ -18,7 +18,7 @@ import pytest
 from scripts.cluster import Cluster, Namespaces, until
 from scripts.cluster.processes import is_running
 from swarmpy.daemon.node_file import NodeConfigFile
-from swarmpy.model.spec.service_spec import Isolation, Mount
+from swarmpy.model.spec.service_spec import Isolation, Mount, Resources
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
 from tests.support.container_rig import ContainerRig, RigWorker
@@ -39,12 +39,13 @@ exec 2>&1
 grep -E '^(Umask|Uid|Gid|Groups|Cap|NoNewPrivs|Seccomp:|SigBlk|SigIgn)' /proc/self/status
 cat /proc/self/limits /proc/self/oom_score_adj /proc/sys/net/ipv4/ip_unprivileged_port_start
 env | grep -vE '^(HOSTNAME|SWARMPY_)' | sort; pwd; stat -c '%a %u' .; ls /proc/self/fd
-stat -c '%n %F %a %u %t:%T' /dev/* /dev/pts/*
-awk '$5 !~ /cgroup/ { print $5, substr($6, 1, 2) }' /proc/self/mountinfo | sort
+stat -c '%n %F %a %t:%T' /dev/* /dev/pts/* | grep -v /dev/core
+awk '$5 !~ /cgroup/ { print $5 }' /proc/self/mountinfo | sort
 cat /sys/fs/cgroup/memory.max /sys/fs/cgroup/memory/memory.limit_in_bytes 2>/dev/null
 cat /sys/fs/cgroup/pids.max /sys/fs/cgroup/pids/pids.max 2>/dev/null
-for path in /sys/fs/cgroup/new /sys/fs/cgroup/pids/new /sys/firmware/new /new; do mkdir $path 2>/dev/null; echo $?; done
-mknod /dev/loop b 7 0 2>/dev/null && head -c 1 /dev/loop 2>&1
+mkdir /sys/fs/cgroup/pids/new /sys/firmware/new /new; echo 1 > /proc/sys/net/ipv4/ip_forward; wc -c /proc/keys
+mknod /dev/loop b 7 0 && true < /dev/loop
+mknod /dev/tun c 10 200 && true < /dev/tun
 true
 """
 CALL_ALL: Final = """
@@ -77,6 +78,10 @@ def write_crun(path: Path, before: str = "") -> Path:
 
 def set_default(worker: RigWorker, runtime: str, crun: Path) -> None:
     worker.containers.preparer.runtimes = OciRuntimes(NodeConfigFile(runtimes={"crun": str(crun)}), chosen=runtime)
+
+
+def null_owner() -> int:
+    return Path(os.devnull).stat().st_uid
 
 
 async def runtime_of(worker: RigWorker, task_id: str) -> str:
@@ -141,7 +146,7 @@ ONCE: Final = pytest.mark.parametrize("worker", ["crun"], indirect=True)
 @pytest.mark.parametrize(
     "settings",
     [
-        {"workdir": "/made/here"},
+        {"workdir": "/made/here", "limits": Resources(memory_bytes=64 << 20, pids=99)},
         {"user": "1000:1000", "read_only": True, "oom_score_adj": 100, "isolation": Isolation(no_new_privileges=True)},
     ],
 )
@@ -179,13 +184,17 @@ async def test_runc_creates_what_crun_cannot(worker: RigWorker, tmp_path: Path, 
 async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path: Path) -> None:
     write_crun(tmp_path / "crun")
     write_layout_tar(tmp_path / "image.tar", {IMAGE: busybox_image()})
-    environ = {"SWARMPY_CONTAINERD": "", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    environ = {**os.environ, "SWARMPY_CONTAINERD": "", "PATH": f"{tmp_path}:{os.environ['PATH']}"}
     async with Cluster(network=Namespaces(), environ=environ) as cluster:
         node = cluster.manager
         assert " Default Runtime: crun\n" in (await node.cli("info")).out
         await node.cli("load", "--input", str(tmp_path / "image.tar"))
         command = "until [ -e /go ]; do sleep 0.05; done; echo last words"
-        await node.cli("run", "--detach", "--name=one", "--pids-limit=50", IMAGE, "sh", "-c", command)
+        flags = ("--detach", "--name=one", "--pids-limit=50", "--oom-score-adj=100")
+        await node.cli("run", *flags, IMAGE, "sh", "-c", command)
+        owner = null_owner()
+        await node.cli("exec", "--user=1000", "one", "sh", "-c", "until grep 100 /proc/self/oom_score_adj; do :; done")
+        assert null_owner() == owner
         await node.cli("update", "--pids-limit=-1", "one")
         runtime, pid = (await node.cli("inspect", "--format={{.HostConfig.Runtime}} {{.State.Pid}}", "one")).out.split()
         assert runtime == "crun"

@@ -124,7 +124,7 @@ class ExecutorHarness:
         shared["files"] = TaskSecretAndConfigFiles(
             SecretAndConfigDataStore(state / "payloads", in_memory=False), self.fetch, node_facts
         )
-        preparation = ContainerPreparer(
+        preparation = self.preparer = ContainerPreparer(
             **shared,  # type: ignore[arg-type]  # four parts that the two below share
             mounts=ContainerMountPreparer(catalog, volume_mounts, self.rootfs, node_facts),
             rootfs=self.rootfs,

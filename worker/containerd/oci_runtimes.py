@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Callable, Mapping
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from typing import Final, NamedTuple
 
 from swarmpy.daemon.containerd import driver_record_path
@@ -12,7 +12,7 @@ from swarmpy.daemon.node_file import NAME, NodeConfigFile
 from swarmpy.errors import precondition
 from swarmpy.model.cluster.node import CRUN, DEFAULT_RUNTIME_PREFIX, RUNC, RUNTIME_PREFIX
 from swarmpy.model.spec.seccomp import UNCONFINED
-from swarmpy.model.spec.service_spec import Isolation
+from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.parsing.gpus import NVIDIA
 from swarmpy.worker.containerd.types import RUNC as RUNC_SHIM
 
@@ -78,13 +78,18 @@ class OciRuntimes:
         default = (f"{DEFAULT_RUNTIME_PREFIX}{self._preferred}",) if self._preferred else ()
         return (*(f"{RUNTIME_PREFIX}{name}" for name in self._programs), *default)
 
-    def tries_crun(self, isolation: Isolation) -> bool:
-        """Return whether a new container gets crun although it names no runtime.
+    def choose(self, container: ContainerSpec) -> str:
+        """Return the name of a new container's runtime, for `find`.
 
-        A user's seccomp profile relies on runc, which makes the system calls that are newer than it fail with ENOSYS.
+        Two kinds of containers get runc although the node prefers crun. A user's seccomp profile relies on runc to make
+        newer system calls fail with ENOSYS. And crun would give a mounted `/dev/null` to the container's user.
         """
-        is_suitable = self.prefers_crun and not isolation.runtime and isolation.seccomp in ("", UNCONFINED)
-        return is_suitable and self._which(self._programs[CRUN]) is not None
+        isolation = container.isolation
+        if isolation.runtime or not self.prefers_crun:
+            return isolation.runtime
+        mounts_null = any(PurePosixPath("/dev/null").is_relative_to(mount.target) for mount in container.mounts)
+        needs_runc = mounts_null or isolation.seccomp not in ("", UNCONFINED)
+        return "" if needs_runc or self._which(self._programs[CRUN]) is None else CRUN
 
     @property
     def binaries(self) -> Mapping[str, str]:

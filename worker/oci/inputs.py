@@ -123,7 +123,7 @@ class OciSpecInputs:
         mounts: in mount order.
         joined: the paths of namespaces shared with other containers, by type.
         runtime_has_rro: whether its OCI runtime supports the `rro` mount option.
-        runtime_has_enosys_stub: whether its OCI runtime makes system calls that it does not know fail with ENOSYS.
+        is_for_crun: spell out what runc does by itself. The spec works with both.
     """
 
     hostname: str
@@ -137,4 +137,4 @@ class OciSpecInputs:
     joined: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
     runtime_has_rro: bool = True
-    runtime_has_enosys_stub: bool = True
+    is_for_crun: bool = False

@@ -24,6 +24,8 @@ _MAX_SHARES: Final = 262_144
 _MAX_BYTES: Final = 2**63 - 1
 # zero, null, urandom, random, tty and console: harmless, and needed by almost every program.
 _CHARACTER_DEVICES: Final = ((1, 5), (1, 3), (1, 9), (1, 8), (5, 0), (5, 1))
+TUN_RULE: Final = {"allow": True, "type": "c", "major": 10, "minor": 200, "access": "rwm"}
+"""runc always allows `/dev/net/tun`, which VPN images create themselves."""
 DEFAULT_SYSCTLS: Final[Mapping[str, str]] = MappingProxyType(
     {
         # As in Docker: low ports and ping are harmless in a private network namespace.

@@ -12,7 +12,7 @@ from swarmpy.model.states import NamespaceMode
 from swarmpy.worker.oci.capabilities import effective_capabilities, sort_capabilities
 from swarmpy.worker.oci.command import build_argv, resolve_workdir
 from swarmpy.worker.oci.inputs import ImageDefaults, NodeContainerFeatures, OciSpecInputs
-from swarmpy.worker.oci.limits import DEFAULT_SYSCTLS, build_resources, build_rlimits, device_nodes
+from swarmpy.worker.oci.limits import DEFAULT_SYSCTLS, TUN_RULE, build_resources, build_rlimits, device_nodes
 from swarmpy.worker.oci.mounts import build_mounts, masked_paths, read_only_paths, root_propagation
 from swarmpy.worker.oci.seccomp import convert_profile, default_profile
 
@@ -115,6 +115,8 @@ def _build_linux(task: TaskSpec, inputs: OciSpecInputs, features: NodeContainerF
         "maskedPaths": masked_paths(features.hidden, privileged=isolation.privileged),
         "readonlyPaths": read_only_paths(privileged=isolation.privileged),
     }
+    if inputs.is_for_crun:
+        linux["resources"]["devices"].append(TUN_RULE)
     sysctls = {**(DEFAULT_SYSCTLS if inputs.netns else {}), **task.container.sysctls}
     if sysctls:
         linux["sysctl"] = sysctls
@@ -135,7 +137,7 @@ def _build_seccomp(
         return convert_profile(isolation.seccomp, features, granted)
     if isolation.seccomp or isolation.privileged or not features.seccomp:
         return None
-    return default_profile(features.arch, granted, has_enosys_stub=inputs.runtime_has_enosys_stub)
+    return default_profile(features.arch, granted, has_enosys_stub=not inputs.is_for_crun)
 
 
 def _build_namespaces(

@@ -112,7 +112,7 @@ def _read(driver: LogDriver, logs: Path) -> RuntimeDetails:
         image=image,
         image_id=image_id,
         hostname=files.hostname(),
-        has_default_crun=files.crun_marker.exists(),
+        has_crun=files.crun_marker.exists(),
     )
 
 

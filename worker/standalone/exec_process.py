@@ -20,6 +20,7 @@ from swarmpy.util.clock import Clock
 from swarmpy.util.ids import new_id
 from swarmpy.util.retry import retry
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
+from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.executor.protocol import signal_number
@@ -101,10 +102,14 @@ class ExecProcess:
                 os.mkfifo(stdin, 0o600)
                 self.stdin = StdinWriter(stdin)
                 paths["stdin"] = str(stdin)
+        if is_crun := self._files.crun_marker.exists():
+            paths = exec_streams(process, paths)
         try:
             await self._tasks.exec(self._id, self.id, process, terminal=params.tty, **paths)
             try:
                 self.pid = await self._tasks.start(self._id, self.id)
+                if is_crun:
+                    apply_oom_score(self.pid, process)
             except BaseException:
                 await asyncio.shield(self._delete_process())
                 raise

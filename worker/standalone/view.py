@@ -51,7 +51,7 @@ class RuntimeDetails:
     checks: tuple[CheckResult, ...] = ()
     failed_checks: int = 0
     hostname: str = ""
-    has_default_crun: bool = False
+    has_crun: bool = False
 
 
 def standalone_container_view(record: ContainerRecord, status: TaskStatus | None, details: RuntimeDetails) -> Container:
@@ -97,8 +97,8 @@ def standalone_container_view(record: ContainerRecord, status: TaskStatus | None
 
 
 def _with_runtime(config: ContainerConfig, details: RuntimeDetails) -> ContainerConfig:
-    """Return a config that names crun if the container got that runtime from its node."""
-    if not details.has_default_crun:
+    """Return a config that names crun if the container has that runtime, which its node may have chosen."""
+    if not details.has_crun:
         return config
     replace, container = msgspec.structs.replace, config.task.container
     container = replace(container, isolation=replace(container.isolation, runtime=CRUN))

@@ -94,7 +94,7 @@ def _build_probe_spec(cgroup: str) -> dict[str, Any]:
         netns="",
         cgroup=cgroup,
         mounts=mounts,
-        runtime_has_enosys_stub=False,
+        is_for_crun=True,
     )
     task = TaskSpec(container=ContainerSpec(command=("cat", "/proc/self/status")))
     return build_spec(task, _NoImage(), inputs, detect_features(platform.machine().replace("aarch64", "arm64")))

@@ -12,7 +12,7 @@ from typing import Any
 def exec_streams(process: Mapping[str, Any], streams: Mapping[str, str]) -> dict[str, str]:
     """Return the paths for a command's standard streams, so that crun never gets the node's `/dev/null` as one.
 
-    crun gives a command's streams to its user, and before 1.24 even if they are devices (containers/crun#1845). For a
+    crun gives a command's streams to its user, in older releases even if they are devices (containers/crun#1845). For a
     stream without a path, the shim passes `/dev/null` itself. For a named one, it passes a pipe and copies the data.
     """
     is_root = not process["user"]["uid"] and not process["user"]["gid"]
@@ -24,7 +24,7 @@ def exec_streams(process: Mapping[str, Any], streams: Mapping[str, str]) -> dict
 def apply_oom_score(pid: int, process: Mapping[str, Any]) -> None:
     """Give a new process and its descendants the `oomScoreAdj` of their spec.
 
-    crun ignores it for a command, and 1.8 also if it is 0. They would inherit the shim's protection from the OOM killer.
+    crun ignores it for a command, and 1.8 also if it is 0. They would keep the shim's protection from the OOM killer.
     """
     pids = [pid]
     for current in pids:

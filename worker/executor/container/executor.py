@@ -32,6 +32,7 @@ from swarmpy.worker.containerd.types import Mount, ProcessExit, ProcessStatus
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.aborted_starts import AbortedStartTracker
 from swarmpy.worker.executor.container.bindings import PortReservations
+from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score
 from swarmpy.worker.executor.container.exit_watcher import ContainerExitWatcher
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief, is_out_of_space
@@ -296,20 +297,20 @@ class ContainerExecutor:
 
     async def _create_task(self, assignment: Assignment, root: tuple[Mount, ...], log: TaskLog) -> int:
         """Create the containerd task and return its PID. If crun is the default and fails, runc gets one try."""
-        task_id, tty, files = assignment.id, assignment.version.task.container.tty, self._files(assignment.id)
+        task_id, container, files = assignment.id, assignment.version.task.container, self._files(assignment.id)
         create = partial(
             self._client.tasks.create,
             task_id,
             rootfs=root,
             stdin=str(files.stdin_fifo()) if assignment.stdin else "",
             stdout=str(log.fifo(Stream.STDOUT)),
-            stderr="" if tty else str(log.fifo(Stream.STDERR)),
-            terminal=tty,
+            stderr="" if container.tty else str(log.fifo(Stream.STDERR)),
+            terminal=container.tty,
         )
         try:
             return await create()
         except SwarmError as error:
-            if not is_runtime_refusal(error) or not files.crun_marker.exists():
+            if container.isolation.runtime or not is_runtime_refusal(error) or not files.crun_marker.exists():
                 raise
             _log.info("crun_failed_trying_runc", task=task_id, error=error.message)
         await self._aborted_starts.clear(task_id)  # the next start would otherwise reuse the shim that is exiting
@@ -350,6 +351,8 @@ class ContainerExecutor:
         """Start the program of a created containerd task, whose init process is waiting."""
         started = StartedProcess(pid, process_start_time(pid))
         self._exit_watcher.track(task_id, pid)  # track the process before it can exit
+        if (files := self._files(task_id)).crun_marker.exists() and (spec := files.spec()) is not None:
+            apply_oom_score(pid, spec["process"])
         size = self.window_sizes.pop(task_id, None)
         if size is not None:
             await self._client.tasks.resize(task_id, *size)

@@ -79,7 +79,7 @@ class ContainerFiles:
         self.sent = WritableCopies(task_directory)
         # This file exists once any data that the stopped task wrote outside its named volumes has been saved.
         self.searched_marker = self.root / "searched"
-        # This file exists while the container has crun as the node's default runtime. It mirrors containerd's record.
+        # This file exists while the container has crun as its runtime. It mirrors containerd's record.
         self.crun_marker = self.root / "crun"
 
     def renamed_marker(self, anonymous_volume: str) -> Path:

@@ -54,7 +54,7 @@ from swarmpy.worker.secrets.trees import WritableCopies
 from swarmpy.worker.templates import expand_hostname
 
 _LABEL_PREFIX: Final = "swarmpy"
-_TRIES_CRUN_LABEL: Final = f"{_LABEL_PREFIX}.tries-crun"
+_CRUN_LABEL: Final = f"{_LABEL_PREFIX}.crun"
 _MAX_PIDS: Final = 4 * 1024 * 1024
 """The kernel's highest PID limit. It stands for none where crun 1.8 would write -1, which cgroup v1 rejects."""
 
@@ -307,8 +307,6 @@ class ContainerPreparer:
         env |= self._files.variables(assignment)
         env.setdefault("HOME", user.home)
         builtin_mounts = (*names, *_init_mounts(task.container.init))
-        isolation = task.container.isolation
-        is_crun = isolation.runtime == CRUN or self.runtimes.tries_crun(isolation) or files.crun_marker.exists()
         bundle = OciSpecInputs(
             hostname=node_env["HOSTNAME"],
             user=user,
@@ -319,8 +317,8 @@ class ContainerPreparer:
             devices=devices,
             host_config=assignment.host_config,
             joined=joined,
-            runtime_has_rro=self.runtimes.find(isolation.runtime).supports_recursive_read_only,
-            runtime_has_enosys_stub=not is_crun,
+            runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).supports_recursive_read_only,
+            is_for_crun=files.crun_marker.exists() or self.runtimes.choose(task.container) == CRUN,
         )
         return build_spec(task, image.config, bundle, self.features)
 
@@ -329,9 +327,8 @@ class ContainerPreparer:
     ) -> None:
         """Create the container's containerd record, or update the spec of the existing one, which keeps its runtime."""
         stop_signal = signal_number(assignment.version.task.container.stop_signal or image.config.stop_signal)
-        isolation = assignment.version.task.container.isolation
-        tries_crun = self.runtimes.tries_crun(isolation)
-        runtime = self.runtimes.find(CRUN if tries_crun else isolation.runtime)
+        name = self.runtimes.choose(assignment.version.task.container)
+        runtime = self.runtimes.find(name)
         record = Container(
             id=assignment.id,
             image=image.name,
@@ -341,7 +338,7 @@ class ContainerPreparer:
                 f"{_LABEL_PREFIX}.service.id": assignment.service_id,
                 STOP_SIGNAL_LABEL: str(stop_signal),
                 STOP_GRACE_LABEL: f"{assignment.version.task.container.stop_grace_period_s:g}",
-                **({_TRIES_CRUN_LABEL: "true"} if tries_crun else {}),
+                **({_CRUN_LABEL: "true"} if name == CRUN else {}),
             },
             spec=spec,
             snapshotter=self._images.snapshotter,
@@ -355,13 +352,13 @@ class ContainerPreparer:
             if error.code is not Code.ALREADY_EXISTS:
                 raise
             record = await self._client.containers.set_spec(assignment.id, spec)
-        if _TRIES_CRUN_LABEL in record.labels and not files.crun_marker.exists():
+        if _CRUN_LABEL in record.labels and not files.crun_marker.exists():
             await run_disk_write(files.set_crun_marker, exists=True)
 
     async def switch_to_runc(self, task_id: str, files: ContainerFiles) -> None:
         """Give runc a container that crun could not create. containerd cannot change the runtime of a record."""
         record, runtime = await self._client.containers.get(task_id), self.runtimes.find(RUNC)
-        labels = {key: value for key, value in record.labels.items() if key != _TRIES_CRUN_LABEL}
+        labels = {key: value for key, value in record.labels.items() if key != _CRUN_LABEL}
         await run_disk_write(files.set_crun_marker, exists=False)
         await self._client.containers.delete(task_id)
         await self._client.containers.create(

@@ -21,6 +21,7 @@ from swarmpy.util.retry import retry
 from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
+from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import is_out_of_space
 from swarmpy.worker.executor.container.protocols import TasksClient
@@ -109,10 +110,12 @@ class ExecProber:
         self._writer = BackgroundWriter()  # a check waits for a stalled disk, but the event loop does not
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
         self._specs: dict[str, dict[str, Any]] = {}
+        self._under_crun: set[str] = set()
 
     def forget(self, task_id: str) -> None:
         """Drop the cached spec of a container that was removed or prepared again."""
         self._specs.pop(task_id, None)
+        self._under_crun.discard(task_id)
 
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
         """Run a check's command once, with the same settings as the container's main process.
@@ -123,6 +126,8 @@ class ExecProber:
             if (spec := await asyncio.to_thread(files.spec)) is None:
                 return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
             self._specs[task_id] = {"process": spec["process"]}
+            if files.crun_marker.exists():
+                self._under_crun.add(task_id)
         process = build_exec_process(self._specs[task_id], check.argv)
         try:
             return await retry(
@@ -192,11 +197,13 @@ class ExecProber:
         return ProbeResult(exited.status == 0, text, code=exited.status)
 
     async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], output: _OutputCollector) -> None:
-        stdout, stderr = map(str, output.fifos)
+        streams = dict(zip(("stdout", "stderr"), map(str, output.fifos), strict=True))
+        if is_crun := task_id in self._under_crun:
+            streams = exec_streams(process, streams)
 
         async def create() -> None:
             output.discard()  # what an earlier run has left in the FIFOs
-            await self._tasks.exec(task_id, exec_id, process, stdout=stdout, stderr=stderr)
+            await self._tasks.exec(task_id, exec_id, process, terminal=False, **streams)
 
         # The exec ID may still be in use, by a previous worker's probe or by the last probe. A busy shim may refuse to
         # delete a process right after its exit.
@@ -211,7 +218,9 @@ class ExecProber:
         pid_file = self._bundles / task_id / f".{exec_id}.pid"
         if pid_file.exists():
             await self._writer.run(pid_file, partial(pid_file.unlink, missing_ok=True))
-        await self._tasks.start(task_id, exec_id)
+        pid = await self._tasks.start(task_id, exec_id)
+        if is_crun:
+            apply_oom_score(pid, process)
 
     async def _wait_for_containerd(self) -> None:
         while not await self._is_containerd_responding():  # noqa: ASYNC110  # no event signals that containerd is back

@@ -30,7 +30,7 @@ def test_each_runtime_binary_is_checked_once_for_all_its_names():
     file = NodeConfigFile(runtime="crun", runtimes={"fast": "crun", "kata": "io.containerd.kata.v2"})
     programs = node_programs(OciRuntimes(file, lambda name: None).binaries, has_own_containerd=True)
     runtimes = {program.name: program.uses for program in programs if program.uses[0].startswith("runtime:")}
-    assert runtimes == {"crun": ("runtime:", "runtime:crun", "runtime:fast"), "runc": ("runtime:runc",)}
+    assert runtimes == {"crun": ("runtime:crun", "runtime:fast"), "runc": ("runtime:", "runtime:runc")}
 
 
 def test_another_containerd_may_find_its_programs_elsewhere():
