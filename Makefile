@@ -131,7 +131,7 @@ qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEE
 guide: $(STAMP) ## As root, run the commands of the whole guide; `make test-all` runs those for one server
 	@SWARMPY_WHOLE_GUIDE=1 SWARMPY_REQUIRE=root,apt,conda $(BIN)/python -m pytest -q tests/e2e/test_guide.py
 
-platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 containerd-2 system-python newest-python user")
+platforms: $(STAMP) ## As root, test the platforms that CI leaves out (PARTS="debian-12 crun-default containerd-2 system-python newest-python user")
 	@.ci/platforms $(PARTS)
 
 bench: $(STAMP) ## Run all benchmarks in scripts/bench (lists the packages of missing comparison tools)

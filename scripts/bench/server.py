@@ -1,6 +1,6 @@
 """What a full server costs, beside Docker Swarm with Traefik.
 
-    python -m scripts.bench server [--stacks 30] [--rounds 3] [--window-s 60] [--sides swarmpy crun http docker]
+    python -m scripts.bench server [--stacks 30] [--rounds 3] [--window-s 60] [--sides swarmpy docker]
 
 Each stack has its own network, a web server with an HTTPS route, a database with a volume, and a worker that logs a
 line a second. The first two have a `CMD-SHELL` check every 10 s. BusyBox plays all three, so that nearly all of the
@@ -12,8 +12,9 @@ cost is the orchestrator's. Each round of each side has a new server, which runs
 3. Four commands are timed.
 4. The server is shut down, and the time runs from its boot until all routes and services work.
 
-Needs root, and Traefik from conda-forge. The side `crun` is swarmpy with that runtime, and `http` is swarmpy with
-its own `HTTP` checks. Docker uses runc.
+Needs root, and Traefik from conda-forge. The sides `swarmpy` and `docker` have their default runtimes: crun, if it is
+installed, and runc. `runc` is swarmpy with that runtime, `http` is swarmpy with its own `HTTP` checks, and
+`docker-crun` is Docker with crun.
 """
 
 from __future__ import annotations
@@ -44,9 +45,10 @@ from swarmpy.worker.machine.namespace import open_in
 
 SIDES: Final[Mapping[str, Callable[[Path, NodeLocation], Server]]] = {
     "swarmpy": SwarmpyServer,
-    "crun": partial(SwarmpyServer, runtime="crun"),
+    "runc": partial(SwarmpyServer, runtime="runc"),
     "http": SwarmpyServer,
     "docker": DockerServer,
+    "docker-crun": partial(DockerServer, runtime="crun"),
 }
 COMMANDS: Final = {
     "service_ls": ("service", "ls"),
@@ -198,6 +200,8 @@ async def measure(sides: Sequence[str], stacks: int, rounds: int, window_s: floa
     medians = {side: {name: median([row[side][name] for row in results]) for name in UNITS} for side in sides}
     print_table(("", "unit", *sides), [(name, UNITS[name], *(medians[side][name] for side in sides)) for name in UNITS])
     dockers = medians.pop("docker", {})
+    if (with_crun := medians.pop("docker-crun", None)) and "swarmpy" in medians:
+        report(f"server_{stacks}_cpu_crun", medians["swarmpy"]["cpu"], with_crun["cpu"], CPU_UNIT)
     for side, values in medians.items():
         for name, value in values.items():
             suffix = "" if side == "swarmpy" else f"_{side}"
@@ -206,7 +210,8 @@ async def measure(sides: Sequence[str], stacks: int, rounds: int, window_s: floa
 
 def available_sides() -> list[str]:
     has_docker = docker_unavailable_reason() is None and shutil.which("traefik")
-    return ["swarmpy", "http", *(["crun"] if shutil.which("crun") else []), *(["docker"] if has_docker else [])]
+    sides = list(SIDES) if shutil.which("crun") else ["swarmpy", "http", "docker"]
+    return [side for side in sides if has_docker or not side.startswith("docker")]
 
 
 def main() -> None:

@@ -31,9 +31,8 @@ _LOADER_DIRECTORIES: Final = tuple(filter(os.path.exists, ("/lib", "/lib64")))
 """Traefik's program needs the machine's dynamic loader."""
 _BOOT: Final = 'mount --make-rprivate /proc; mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"'
 """Gives a mount namespace the boot ID in the file `$0`."""
-_HYBRID_CGROUPS: Final = Path("/sys/fs/cgroup/unified")
-_USE_CGROUP_V1: Final = f"mount --make-rprivate /sys; umount {_HYBRID_CGROUPS}; "
-"""crun refuses a machine that mounts both versions of cgroups."""
+_SAME_CGROUPS: Final = (str(Path(__file__).parents[1] / "with_crun.sh"),) if shutil.which("crun") else ()
+"""Gives both sides cgroups that crun accepts."""
 
 
 class Server(Protocol):
@@ -76,8 +75,7 @@ class SwarmpyServer:
     def __init__(self, directory: Path, location: NodeLocation, runtime: str = "") -> None:
         self.directory, self.location, self._runtime = directory, location, runtime
         self._boot_id = directory.with_name("boot-id")
-        script = _USE_CGROUP_V1 + _BOOT if runtime and _HYBRID_CGROUPS.is_mount() else _BOOT
-        wrap = ("unshare", "--mount", "--propagation=unchanged", "sh", "-ec", script, str(self._boot_id))
+        wrap = (*_SAME_CGROUPS, "unshare", "--mount", "--propagation=unchanged", "sh", "-ec", _BOOT, str(self._boot_id))
         options, log = (*STOP_TASKS, "--containerd", ""), directory.with_name("log")
         self.node = Node("server", location, directory / "state", log_path=log, options=options, wrap=wrap)
 
@@ -111,9 +109,10 @@ class SwarmpyServer:
 class DockerServer:
     """A dockerd with the default settings. Traefik runs as a service, and finds its routes in the services' labels."""
 
-    def __init__(self, directory: Path, location: NodeLocation) -> None:
+    def __init__(self, directory: Path, location: NodeLocation, runtime: str = "") -> None:
         self.directory, self.location = directory, location
-        self._daemon = DockerDaemon(directory / "state", location, options=())
+        options = (f"--add-runtime={runtime}={shutil.which(runtime)}", f"--default-runtime={runtime}")
+        self._daemon = DockerDaemon(directory / "state", location, options if runtime else (), _SAME_CGROUPS)
 
     @property
     def cli(self) -> tuple[str, ...]:
