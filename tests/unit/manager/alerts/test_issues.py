@@ -156,7 +156,7 @@ async def test_a_node_whose_stats_the_autoscaler_lacks_becomes_an_issue():
 
 async def test_a_starting_task_becomes_an_issue_only_after_the_grace_period():
     findings = await find(NODE, service(), starting(created_at=NOW - 5))
-    assert (findings.issues, findings.undecided) == ([], {"replicas_missing/s1"})
+    assert (findings.issues, findings.undecided) == ([], {"replicas_missing/s1", "check_program_missing/s1"})
     issue = await only_issue(NODE, service(), starting(created_at=NOW - 31, not_ready_reason="cannot pull"))
     assert (issue.cause, issue.since) == ("task web.1 is still preparing: cannot pull", NOW - 31)
 
