@@ -112,7 +112,7 @@ def _build(table: str, plan: GuardPlan) -> NftBatch:
     def to_ports(name: str, group: PortGroup) -> Expressions:
         batch.add_set(table, NftSet(name, _PORT_KEY))
         batch.add_elements(table, name, _elements(group.ports))
-        at = (*_FAMILY[4], *to_address(IPv4Address(group.address))) if group.address else ()
+        at: Expressions = (*_FAMILY[4], *to_address(IPv4Address(group.address))) if group.address else ()
         return *at, *LOAD_PORT, NftSetLookup(name, FIRST_WORD)
 
     back = NftVerdict(NftVerdictCode.RETURN)

@@ -19,6 +19,7 @@ from __future__ import annotations
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model import features
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
@@ -127,6 +128,7 @@ async def check_rules(cluster: SimulatedCluster, model: Model) -> None:
     assert await cluster.wait_until(lambda: cluster.entry_node, 5), "rule 5: no node serves clients"
     assert not model.violations, model.violations[0]
     _check_live_settings(cluster, model)
+    _check_port_rules(cluster)
     await _check_data_issues(cluster, model)
     _check_waiting_clients(cluster, model)
     await check_results(cluster, model.doomed)
@@ -142,10 +144,18 @@ def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
     assert routes.keys() == model.live.hosts, "rule 5: the nodes serve other hosts than the spec has"
     assert routes[SITE][1].allow == (OFFICE if model.live.is_restricted else ()), "rule 5: the nodes admit others"
     assert bool(routes[SITE][1].forward_auth) == model.live.has_login, "rule 5: an undo changed the login"
-    masks_clients = cluster.entry_node.endpoints.services[cluster.service(WEB).id].masks_clients
-    assert masks_clients, "rule 1: an undo has made the public clients of a new service look like nodes"
     large_headers = get_cluster(cluster.store.view()).spec.edge.large_headers
     assert cluster.entry_node.route_settings.large_headers == large_headers, "rule 5: the limit on headers differs"
+
+
+def _check_port_rules(cluster: SimulatedCluster) -> None:
+    service, swarm = cluster.service(WEB), get_cluster(cluster.store.view())
+    masks_clients = cluster.entry_node.endpoints.services[service.id].masks_clients
+    assert masks_clients == service.masks_clients, "rule 5: the nodes give public clients another address"
+    if swarm.feature_level < features.LEVEL:
+        assert service.port_rules is None, "rule 1: an undone upgrade would drop the port rules"
+    elif not swarm.finalized_revision:
+        assert masks_clients, "rule 1: an undo has made the public clients of a new service look like nodes"
 
 
 async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:
