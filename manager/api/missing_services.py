@@ -27,7 +27,7 @@ from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.spec.payloads import archives, file_references
 from swarmpy.model.spec.service_spec import ServiceSpec
 
-_WORD: Final = re.compile(r"(/*)([\w.-]+)(://)?")
+_WORD: Final = re.compile(r"(/{0,2})([\w.-]+)(://)?")
 _MAX_SEARCHED_BYTES: Final = 64 * 1024
 """How much of each secret and config is searched for names, so that the leader does not stall."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from functools import partial
-from itertools import chain, count
+from itertools import count
 from typing import Any, Final
 
 import msgspec
@@ -205,13 +205,29 @@ def _check_all(
 def _check_result(view: StoreView, stack: str, earlier: Sequence[ServiceSpec]) -> None:
     """Raise FAILED_PRECONDITION if the earlier specs need a removed service, or a port or route that is taken."""
     MissingServices(view, stack, latest_deploy(view, stack)).check(earlier)
-    names = {spec.name for spec in earlier}
-    staying = [service for service in view.all(SERVICES) if service.name not in names]
-    foreign = [service for service in staying if service.stack != stack]  # the stack's own services give routes back
-    for spec in earlier:
-        routes = route_conflicts(spec, None, foreign) if spec.routes else ()
-        for problem in chain(port_conflicts(view, spec, staying), routes):
+    foreign = [service for service in view.all(SERVICES) if service.stack != stack]  # its own give routes back
+    for spec in (spec for spec in earlier if spec.routes):
+        for problem in route_conflicts(spec, None, foreign):
             raise precondition(f"service {spec.name} cannot be restored: {problem.message}")
+    _check_port_order(view, earlier)
+
+
+def _check_port_order(view: StoreView, earlier: Sequence[ServiceSpec]) -> None:
+    """Raise FAILED_PRECONDITION unless some order of the rollbacks frees each port before it is needed."""
+    holders = {service.name: service for service in view.all(SERVICES)}
+    waiting = [spec for spec in earlier if spec.endpoint.ports != holders[spec.name].spec.endpoint.ports]
+    while waiting:
+        blocked = []
+        for spec in waiting:
+            others = (service for name, service in holders.items() if name != spec.name)
+            if (problem := next(port_conflicts(view, spec, others), None)) is None:
+                del holders[spec.name]
+            else:
+                blocked.append((spec, problem))
+        if len(blocked) == len(waiting):
+            spec, problem = blocked[0]
+            raise precondition(f"service {spec.name} cannot be restored: {problem.message}")
+        waiting = [spec for spec, _ in reversed(blocked)]
 
 
 def _undo_next(

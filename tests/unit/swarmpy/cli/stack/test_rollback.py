@@ -106,14 +106,16 @@ async def test_a_removed_service_that_is_not_needed_is_no_reason_to_refuse(proje
     assert project.images["shop_web"] == "web:1" and "service rm shop_db" not in done.out
 
 
-async def test_a_taken_port_is_found_before_the_first_transaction(project):
-    many = [f"s{number:02}" for number in range(13)]
-    await deploy(project, **dict.fromkeys(many, "image: 'web:1'"), web="image: web, ports: ['8080:80']")
-    await deploy(
-        project, **dict.fromkeys(many, "image: 'web:2'"), web="image: web", site="image: site, ports: ['8080:80']"
-    )
+@pytest.mark.parametrize("is_swap", [False, True])
+async def test_a_taken_port_is_found_before_the_first_transaction(project, is_swap):
+    def publishing(port):
+        return f"image: web, ports: ['{port}:80']"
+
+    many, site = [f"s{number:02}" for number in range(13)], {"site": publishing(8081)} if is_swap else {}
+    await deploy(project, **dict.fromkeys(many, "image: 'web:1'"), web=publishing(8080), **site)
+    await deploy(project, **dict.fromkeys(many, "image: 'web:2'"), web=publishing(8081), site=publishing(8080))
     before = project.specs
-    assert "already published by service shop_site" in (await project.run("stack rollback -d shop", status=1)).err
+    assert "already published by service shop_" in (await project.run("stack rollback -d shop", status=1)).err
     assert project.specs == before
 
 
