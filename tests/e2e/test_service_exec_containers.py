@@ -72,7 +72,7 @@ async def test_exec_and_cp(swarm, tmp_path):
     await swarm.client.users.create("auditor")  # starts the audit log
     await cli("service", "cp", f"{tmp_path}/sent", "web:/tmp/")
     audit = (await cli("audit")).out
-    assert (audit.count("Containers.CopyIn service web"), audit.count("CopyOut")) == (1, 0)
+    assert (audit.count("Containers.CopyIn service web"), audit.count("CopyOut")) == (1, 0), audit
     done = await cli(
         "service", "exec", "-u", "www", "web", "sh", "-c", "whoami; cp /tmp/sent /tmp/copy; exit 3", check=False
     )

@@ -57,8 +57,9 @@ def audit_targets(view: StoreView, method: str, subject: Any) -> list[AuditTarge
     if not named:
         return []
     kind, names = _METHODS[method][0], [named] if isinstance(named, str) else named
-    task = view.get(TASKS, names[0]) if kind == "container" else None
-    if task is not None and (service := view.get(SERVICES, task.service_id)) is not None:
+    task = view.get(TASKS, names[0].rpartition(".")[2]) if kind == "container" else None
+    service = None if task is None else view.get(SERVICES, task.service_id)
+    if task and service and names[0] in (task.id, f"{service.name}.{task.slot_id}.{task.id}"):
         return [AuditTarget("service", service.name, service.stack), AuditTarget("task", task.id, service.stack)]
     return [AuditTarget(kind, name, getattr(subject, "stack", "")) for name in names]
 
