@@ -17,7 +17,7 @@ from scripts.apps.machines import new_site
 from scripts.apps.projects import COMPARED_PROJECTS, Project
 from scripts.apps.references import References
 from scripts.apps.runner import Runner
-from scripts.apps.verdict import MANUAL_PAGE, Results, Verdict, judge, parse_differences
+from scripts.apps.verdict import INTENDED_DIFFERENCES, Results, Verdict, judge
 from scripts.cluster import ROOT
 from tests.support.needs import locate, remedies, unmet
 
@@ -59,7 +59,6 @@ class Comparison:
     _swarmpy: Results = field(default_factory=dict, init=False)
 
     def __post_init__(self) -> None:
-        self._differences = parse_differences(MANUAL_PAGE.read_text())
         self._event_names = [event.name for event in (FIRST_DEPLOY, *self.events)]
         self._runs_swarmpy = not self.sides or "swarmpy" in self.sides
 
@@ -71,7 +70,7 @@ class Comparison:
         """Judge what has run so far. If only Compose ran, it is compared with itself, which shows its failed checks."""
         names = [project.name for project in self.projects]
         ours = self._swarmpy if self._runs_swarmpy else self._compose
-        return judge(names, self._event_names, self._compose, ours, self._differences)
+        return judge(names, self._event_names, self._compose, ours, INTENDED_DIFFERENCES)
 
     async def _run(self, references: References) -> None:
         task = asyncio.current_task()
@@ -99,7 +98,7 @@ class Comparison:
         with new_site(self.output / "swarmpy") as site:
             async with running_swarmpy(site, self.sources, workers=2) as engine:
                 _write_launchers(engine)
-                await Runner(engine, self._swarmpy, self._differences).run(self.projects, self.events)
+                await Runner(engine, self._swarmpy, INTENDED_DIFFERENCES).run(self.projects, self.events)
                 if self.keep:
                     await _keep_running(engine, signal.SIGUSR1)
 

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
 from scripts.apps.deployment import Checks
-from scripts.cluster import ROOT
 
-MANUAL_PAGE: Final = ROOT / "docs" / "reference" / "compose.md"
 COMMAND: Final = "command"
 SERVES: Final = "serves"
 REPORTED: Final = "reported"
@@ -21,8 +18,9 @@ Results = dict[str, dict[str, Checks]]
 
 @dataclass(frozen=True)
 class Difference:
-    """An intended difference from Compose: a row of the manual's table."""
+    """An intended difference from Compose: a row of the manual's table, which `quote` identifies."""
 
+    quote: str
     raises_issue: bool
     projects: Sequence[str]
     events: Sequence[str]
@@ -32,22 +30,19 @@ class Difference:
         return project in self.projects and event in self.events and check in self.checks
 
 
+INTENDED_DIFFERENCES: Final = (
+    Difference("`service restart` gives a container fresh files", True, ["guestbook"], ["restart"], ["data"]),
+    Difference("A deploy follows the tag", False, ["prometheus", "node-red"], ["moved-tag"], ["uptime"]),
+)
+"""The rows of the table in docs/reference/compose.md that make a check fail."""
+
+
 @dataclass(frozen=True)
 class Verdict:
     """A table in Markdown, with a cell for each project and event, and a line for each failure."""
 
     table: str
     failures: Sequence[str]
-
-
-def parse_differences(page: str) -> list[Difference]:
-    section = page.split("## Intended differences\n")[1].partition("\n#")[0]
-    differences = []
-    for row in re.findall(r"^\|(.*)\|$", section, re.MULTILINE)[2:]:
-        _, issue, *lists = row.split("|")
-        names = (re.findall(r"`([^`]+)`", cell) for cell in lists)
-        differences.append(Difference({"yes": True, "no": False}[issue.strip()], *names))
-    return differences
 
 
 def needs_issue(differences: Sequence[Difference], project: str, event: str, checks: Checks) -> bool:

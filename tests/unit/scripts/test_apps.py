@@ -16,15 +16,13 @@ from scripts.apps.health import judge_health
 from scripts.apps.health_stack import Figure
 from scripts.apps.images import DATA
 from scripts.apps.projects import COMPARED_PROJECTS, DEPLOY_PROJECTS, Project
-from scripts.apps.verdict import MANUAL_PAGE, judge, parse_differences
+from scripts.apps.verdict import INTENDED_DIFFERENCES, Difference, judge
+from scripts.cluster import ROOT
 
-PAGE = """## Intended differences
-
-| Difference | Raises an issue | Projects | Events | Checks |
-|---|---|---|---|---|
-| its `files` | yes | `blog` | `crash` | `data` |
-| its tag | no | `shop`, `blog` | `crash` | `uptime` |
-"""
+DIFFERENCES = [
+    Difference("its files", True, ["blog"], ["crash"], ["data"]),
+    Difference("its tag", False, ["shop", "blog"], ["crash"], ["uptime"]),
+]
 SERVING = {"command": "", "serves": ""}
 
 
@@ -45,7 +43,7 @@ def test_only_compose_and_the_manual_excuse_a_failed_check(
     event: str, compose: Checks, swarmpy: Checks, cell: str, failure: str
 ) -> None:
     theirs, ours = ({"blog": {event: SERVING | checks}} for checks in (compose, swarmpy))
-    verdict = judge(["blog"], [event], theirs, ours, parse_differences(PAGE))
+    verdict = judge(["blog"], [event], theirs, ours, DIFFERENCES)
     assert verdict.table.splitlines()[2].split("|")[2].strip() == cell
     assert verdict.failures == ([f"blog, {event}: {failure}"] if failure else [])
 
@@ -56,10 +54,16 @@ def test_a_missing_result_is_a_failure() -> None:
     assert judge(["blog"], ["crash"], {}, ran, []).failures == ["blog, crash: no result from Compose: it has not run"]
 
 
-def test_the_manual_names_existing_projects_and_all_events() -> None:
-    method = (MANUAL_PAGE.parents[1] / "contributing" / "scenarios.md").read_text()
+def test_the_manual_names_all_events() -> None:
+    method = (ROOT / "docs/contributing/scenarios.md").read_text()
     assert [event.name for event in EVENTS if f"`{event.name}`" not in method] == []
-    for difference in parse_differences(MANUAL_PAGE.read_text()):
+
+
+def test_intended_differences_are_in_the_manual_and_name_existing_projects() -> None:
+    rows = (ROOT / "docs/reference/compose.md").read_text().partition("## Intended differences")[2].splitlines()
+    for difference in INTENDED_DIFFERENCES:
+        (row,) = (row for row in rows if difference.quote in row)
+        assert row.endswith("| yes |" if difference.raises_issue else "| no |")
         assert set(difference.projects) <= {project.name for project in COMPARED_PROJECTS}
         assert set(difference.events) <= {event.name for event in EVENTS}
 
