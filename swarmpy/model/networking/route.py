@@ -192,8 +192,8 @@ class EdgeSpec(Model, frozen=True):
     the roots that verify the directory's server. `acme_eab_secret` names the secret with the HMAC key for external
     account binding.
 
-    `large_headers` raises the limit on a message's headers, which slows requests down. If it is None, a new cluster
-    turns it off, an update changes nothing, and a cluster that an earlier release created has it on.
+    `large_headers` raises the limit on a message's headers, which slows requests down. None means off when you
+    create a cluster, and no change when you update it. In the settings that you read back, None means on.
     """
 
     http_port: int = 80
