@@ -19,7 +19,14 @@ from typing import Any, Final, Protocol
 import msgspec
 
 from scripts.bench.cluster import TaskWatcher, wait_until_removed
-from scripts.bench.dockers import SEARCH_PATH, DockerDaemon, DockerSwarm, docker_unavailable_reason, peer_source
+from scripts.bench.dockers import (
+    SEARCH_PATH,
+    DockerDaemon,
+    DockerSwarm,
+    default_runtimes,
+    docker_unavailable_reason,
+    peer_source,
+)
 from scripts.bench.idle import memory_mb
 from scripts.bench.report import format_cell, median, print_table, report
 from scripts.cluster import Cluster, Node, until
@@ -215,7 +222,8 @@ async def prepare_docker(daemon: DockerDaemon) -> DockerDriver:
 
 async def measure_swarmpy(
     sizes: list[int], rounds: int, runtime: str, *, overlay: bool, only_create: bool
-) -> list[dict[str, float]]:
+) -> tuple[dict[str, str], list[dict[str, float]]]:
+    """Return the OCI runtimes, as fields of a result, and the results of each round."""
     async with Cluster() as cluster:
         if runtime:
             (cluster.manager.state_dir / NAME).write_text(f'[containers]\nruntime = "{runtime}"\n')
@@ -226,7 +234,8 @@ async def measure_swarmpy(
             await cluster.client.networks.create(NetworkSpec(name=NETWORK, subnet=SUBNET))
             ours.networks = (NetworkAttachment(target=NETWORK),)
         await measure_round(ours, [1], 0, only_create=only_create)  # warm up lazy imports
-        return [await measure_round(ours, sizes, number, only_create=only_create) for number in range(1, rounds + 1)]
+        taken = [await measure_round(ours, sizes, number, only_create=only_create) for number in range(1, rounds + 1)]
+        return await default_runtimes(cluster.manager), taken
 
 
 async def measure_docker(sizes: list[int], rounds: int, *, overlay: bool, only_create: bool) -> list[dict[str, float]]:
@@ -245,7 +254,7 @@ async def measure_docker(sizes: list[int], rounds: int, *, overlay: bool, only_c
 
 
 async def measure(sizes: list[int], rounds: int, runtime: str, *, overlay: bool, only_create: bool) -> None:
-    ours = await measure_swarmpy(sizes, rounds, runtime, overlay=overlay, only_create=only_create)
+    runtimes, ours = await measure_swarmpy(sizes, rounds, runtime, overlay=overlay, only_create=only_create)
     reason = docker_unavailable_reason()
     theirs = await measure_docker(sizes, rounds, overlay=overlay, only_create=only_create) if reason is None else []
     rows = []
@@ -257,7 +266,7 @@ async def measure(sizes: list[int], rounds: int, runtime: str, *, overlay: bool,
     print_table([f"{where}, s", "median", "rounds", "target", "Docker Swarm"], rows)
     for what, value, _, _, peer in rows:
         unit = "MB" if what.startswith("MB") else "s"
-        report(f"{where}_{what.replace(' ', '_')}", value, peer, unit, **peer_source(reason))
+        report(f"{where}_{what.replace(' ', '_')}", value, peer, unit, **runtimes, **peer_source(reason))
 
 
 def main() -> int:

@@ -42,7 +42,7 @@ from scripts.bench.developer import (
     load_base,
     wait_for_rollout,
 )
-from scripts.bench.dockers import SEARCH_PATH, DockerDaemon, DockerSwarm, docker_unavailable_reason
+from scripts.bench.dockers import SEARCH_PATH, DockerDaemon, DockerSwarm, default_runtimes, docker_unavailable_reason
 from scripts.bench.leader_probe import LeaderProbe
 from scripts.bench.report import median, print_table, report
 from scripts.bench.usage import Usage, machine_rates, sample_usage
@@ -145,6 +145,7 @@ async def measure_first(directory: Path, megabytes: int, rounds: int, builder: s
         developer_with_docker(app.checkout("docker"), directory) if with_docker else nullcontext() as docker,
         fast_heartbeats(ours.cluster),
     ):
+        runtimes = await default_runtimes(ours.cluster.manager)
         ours.host.environ["DOCKER_HOST"] = f"unix://{dockerd.socket}"
         load = ("load", f"--input={archive}") if builder == "docker" else ("pull", f"docker-archive:{archive}")
         for number in range(rounds):
@@ -166,7 +167,7 @@ async def measure_first(directory: Path, megabytes: int, rounds: int, builder: s
     _print_usages(usages)
     medians = _print_deployments(results)
     peer_s = medians["Docker"].seconds if with_docker else None
-    details = {"megabytes": megabytes, "builder": builder, **rates, **probe.results()}
+    details = {"megabytes": megabytes, "builder": builder, **runtimes, **rates, **probe.results()}
     report("first_deploy", medians["swarmpy"].seconds, peer_s, "s", target=TARGET_RATIO, **details)
 
 
@@ -211,7 +212,9 @@ async def measure_change(directory: Path, megabytes: int, rounds: int) -> None:
     app = await asyncio.to_thread(Application, directory, megabytes)
     await load_base(app)
     async with AsyncExitStack() as stack:
-        systems = {"swarmpy": (await stack.enter_async_context(developer_with_swarm(app, NODES))).deploy_change}
+        developer = await stack.enter_async_context(developer_with_swarm(app, NODES))
+        systems = {"swarmpy": developer.deploy_change}
+        runtimes = await default_runtimes(developer.cluster.manager)
         if reason := docker_unavailable_reason():
             print(f"Docker is skipped: {reason}")
         else:
@@ -229,8 +232,15 @@ async def measure_change(directory: Path, megabytes: int, rounds: int) -> None:
                 print(f"{name}: {changes[name][-1].seconds:.2f} s", flush=True)
     medians = _print_deployments(changes)
     ours, peer = medians["swarmpy"], medians.get("Docker")
-    report("deploy", ours.seconds, peer.seconds if peer else None, "s", megabytes=megabytes)
-    report("deploy_first_task", ours.first_task_s, peer.first_task_s if peer else None, "s", megabytes=megabytes)
+    report("deploy", ours.seconds, peer.seconds if peer else None, "s", megabytes=megabytes, **runtimes)
+    report(
+        "deploy_first_task",
+        ours.first_task_s,
+        peer.first_task_s if peer else None,
+        "s",
+        megabytes=megabytes,
+        **runtimes,
+    )
 
 
 def main() -> int:

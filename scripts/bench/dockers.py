@@ -19,8 +19,10 @@ from typing import Any, Final, Self
 from scripts.bench.report import Value
 from scripts.cluster import until
 from scripts.cluster.network import Namespaces, can_make_namespaces
-from scripts.cluster.node import NodeLocation
+from scripts.cluster.node import Node, NodeLocation
 
+DEFAULT_RUNTIME: Final = ("info", "--format", "{{.DefaultRuntime}}")
+"""The arguments with which `swarmpy` and `docker` print the name of the default OCI runtime."""
 SEARCH_PATH: Final = f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin"
 CALL_TIMEOUT_S: Final = 30.0
 START_TIMEOUT_S: Final = 60.0
@@ -224,6 +226,11 @@ class DockerSwarm:
             daemon.unmount()
         self.network.close()
         shutil.rmtree(self._root, ignore_errors=True)
+
+
+async def default_runtimes(node: Node) -> dict[str, str]:
+    """Return the fields of a result that name the OCI runtimes of a node, and of a dockerd with default settings."""
+    return {"runtime": (await node.cli(*DEFAULT_RUNTIME)).out.strip(), "peer_runtime": "runc"}
 
 
 def peer_source(reason: str | None) -> dict[str, Value]:

@@ -35,7 +35,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from scripts.bench import servers
-from scripts.bench.dockers import docker_unavailable_reason
+from scripts.bench.dockers import DEFAULT_RUNTIME, docker_unavailable_reason
 from scripts.bench.idle import CPU_UNIT, SETTLE_S, cpu_s, memory_mb, reaped_children_cpu_s
 from scripts.bench.report import format_cell, median, print_table, report
 from scripts.bench.servers import HTTPS_PORT, IMAGE, DockerServer, Machine, Server, SwarmpyServer
@@ -182,7 +182,8 @@ async def reboot(machine: Machine, server: Server, names: Sequence[str]) -> floa
     return time.monotonic() - started_s
 
 
-async def measure_round(side: str, stacks: int, window_s: float) -> dict[str, float]:
+async def measure_round(side: str, stacks: int, window_s: float) -> tuple[str, dict[str, float]]:
+    """Return the OCI runtime that a side has used, and its results."""
     names = [f"app{number}" for number in range(stacks)]
     with servers.new_machine() as machine:
         async with servers.running(SIDES[side](machine.directory, machine.location)) as server:
@@ -191,21 +192,25 @@ async def measure_round(side: str, stacks: int, window_s: float) -> dict[str, fl
             results |= await measure_steady_state(machine, window_s)
             results |= {name: await time_command(server, args) for name, args in COMMANDS.items()}
             results["reboot"] = await reboot(machine, server, names)
+            runtime = (await servers.run(server, *DEFAULT_RUNTIME)).strip()
     print(f"{side}: {', '.join(f'{name} {format_cell(value)}' for name, value in results.items())}\n")
-    return results
+    return runtime, results
 
 
 async def measure(sides: Sequence[str], stacks: int, rounds: int, window_s: float) -> None:
     results = [{side: await measure_round(side, stacks, window_s) for side in sides} for _ in range(rounds)]
-    medians = {side: {name: median([row[side][name] for row in results]) for name in UNITS} for side in sides}
+    runtimes = {side: runtime for side, (runtime, _) in results[0].items()}
+    medians = {side: {name: median([row[side][1][name] for row in results]) for name in UNITS} for side in sides}
     print_table(("", "unit", *sides), [(name, UNITS[name], *(medians[side][name] for side in sides)) for name in UNITS])
     dockers = medians.pop("docker", {})
     if (with_crun := medians.pop("docker-crun", None)) and "swarmpy" in medians:
-        report(f"server_{stacks}_cpu_crun", medians["swarmpy"]["cpu"], with_crun["cpu"], CPU_UNIT)
+        used = {"runtime": runtimes["swarmpy"], "peer_runtime": runtimes["docker-crun"]}
+        report(f"server_{stacks}_cpu_crun", medians["swarmpy"]["cpu"], with_crun["cpu"], CPU_UNIT, **used)
     for side, values in medians.items():
+        used = {"runtime": runtimes[side], "peer_runtime": runtimes.get("docker", "")}
         for name, value in values.items():
             suffix = "" if side == "swarmpy" else f"_{side}"
-            report(f"server_{stacks}_{name}{suffix}", value, dockers.get(name), UNITS[name])
+            report(f"server_{stacks}_{name}{suffix}", value, dockers.get(name), UNITS[name], **used)
 
 
 def available_sides() -> list[str]:

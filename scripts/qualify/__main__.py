@@ -167,7 +167,8 @@ def _describe_commit() -> str:
 
     Results that earlier runs have recorded do not count as changes, so stages can run one at a time on one commit.
     """
-    results = (f":(exclude){path.relative_to(ROOT)}" for path in (published.RUNS, figures.DATA, figures.PAGE))
+    recorded = (published.RUNS, published.PAGE, figures.DATA, figures.PAGE)
+    results = (f":(exclude){path.relative_to(ROOT)}" for path in recorded)
     changes = _git("status", "--porcelain", "--", ".", *results)
     return _git("rev-parse", "HEAD") + (" with uncommitted changes" if changes else "")
 

@@ -1,10 +1,12 @@
-"""The benchmarks stage: runs the headline benchmarks against other products and against the last release."""
+"""The benchmarks stage: measures swarmpy beside other products, and compares the ratios with the last release's."""
 
 from __future__ import annotations
 
 import asyncio
+import json
 import os
 import platform
+import re
 import shutil
 import subprocess
 import tempfile
@@ -12,25 +14,36 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.__main__ import install_advice, missing_programs, run
-from scripts.bench.dockers import docker_unavailable_reason
+from scripts.bench.dockers import SEARCH_PATH, docker_unavailable_reason
 from scripts.cluster.node import RELEASE_VARIABLE
 from scripts.qualify import figures
 from scripts.qualify.report import Outcome
 from swarmpy.provision.assembly.assembler import Assembler
 from tests.support.installations import install_release
 
-_CONDA_PEERS: Final = ("caddy", "traefik")
+_OPTIONAL_PROGRAMS: Final = ("caddy", "crun", "traefik")
+"""The benchmarks run without these, but leave out rows of the table. Each has a package of the same name."""
 
 
 def missing_peers() -> list[str]:
     """Return how to install each missing program. A benchmark skips its comparison if the other product is missing."""
     names = (benchmark.command.split()[0] for benchmark in figures.read_benchmarks())
     packages = {package for name in names for package in missing_programs(name).values()}
-    packages |= {program for program in _CONDA_PEERS if not shutil.which(program)}
+    packages |= {program for program in _OPTIONAL_PROGRAMS if not shutil.which(program)}
     problems = [f"the benchmarks need more programs: {install_advice(packages)}"] if packages else []
     if reason := docker_unavailable_reason():
         problems.append(f"the benchmarks need Docker: {reason}")
     return problems
+
+
+def describe_setup() -> str:
+    """Return the number of cores and the versions of the main peers, for the manual."""
+
+    def version(*command: str) -> str:
+        output = subprocess.check_output(command, env={**os.environ, "PATH": SEARCH_PATH}, text=True)
+        return str(re.findall(r"version (\d[\d.]*)", output)[0])
+
+    return f"{os.cpu_count()} cores, Docker {version('dockerd', '--version')} and HAProxy {version('haproxy', '-v')}"
 
 
 def install_assembled_release(top: Path) -> Path:
@@ -43,12 +56,12 @@ def install_assembled_release(top: Path) -> Path:
 def run_benchmarks(output: Path) -> Outcome:
     """Run the benchmarks on the checkout's archive. Record their results only if all pass."""
     environ = {**os.environ, RELEASE_VARIABLE: str(install_assembled_release(Path(tempfile.mkdtemp())))}
-    benchmarks, lines, failures = figures.read_benchmarks(), [], []
+    benchmarks, setup, lines, failures = figures.read_benchmarks(), describe_setup(), [], []
     for benchmark in benchmarks:
         print(f"== {benchmark.command}", flush=True)
         name, *options = benchmark.command.split()
         succeeded, found = run(name, options, environ)
-        lines += found
+        lines += [json.dumps(json.loads(line) | {"setup": setup}) for line in found]
         if not succeeded:
             failures.append(f"`{benchmark.command}` failed")
     (saved := output / "benchmarks.jsonl").write_text("".join(f"{line}\n" for line in lines))

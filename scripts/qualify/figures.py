@@ -23,22 +23,28 @@ from swarmpy import __version__
 
 DATA: Final = Path(__file__).with_name("figures.json")
 PAGE: Final = ROOT / "docs" / "figures.md"
-MAX_FALL: Final = 0.25
+MAX_RISE: Final = 1 / 3
 _BEGIN: Final = "<!-- generated from scripts/qualify/figures.json -->\n"
 _END: Final = "<!-- end of the generated table -->\n"
 
 
-class Result(msgspec.Struct, frozen=True):
-    """One quantity, measured for swarmpy and for its peer in the same run."""
+class Result(msgspec.Struct, frozen=True, omit_defaults=True):
+    """One quantity, measured for swarmpy and for its peer in the same run.
+
+    The OCI runtimes are empty if the benchmark starts no container. `setup` names the machine and the peers' versions.
+    """
 
     ours: float
     peer: float
     unit: str
+    runtime: str = ""
+    peer_runtime: str = ""
+    setup: str = ""
 
     @property
     def ratio(self) -> float:
-        """Above 1 if swarmpy is ahead. Rates, whose unit ends in `/s`, are better when higher; costs when lower."""
-        return self.ours / self.peer if self.unit.endswith("/s") else self.peer / self.ours
+        """Our cost divided by the peer's, so lower is better. The cost of a rate (a unit in `/s`) is its inverse."""
+        return self.peer / self.ours if self.unit.endswith("/s") else self.ours / self.peer
 
 
 class Figure(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -78,14 +84,14 @@ def parse_results(lines: Iterable[str]) -> dict[str, Result]:
 
 
 def regressions(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> list[str]:
-    """Return a line for each figure that was not measured, or whose ratio is too far below the last release's."""
+    """Return a line for each figure that was not measured, or whose ratio is too far above the last release's."""
     found = []
     for benchmark in benchmarks:
         for figure in benchmark.figures:
             if (result := results.get(figure.name)) is None:
                 found.append(f"`{benchmark.command}` did not compare {figure.name} with {figure.peer}: see its output")
-            elif figure.baseline and result.ratio < figure.baseline.ratio * (1 - MAX_FALL):
-                found.append(f"{figure.name} fell from {figure.baseline.ratio:.2f} to {result.ratio:.2f}")
+            elif figure.baseline and result.ratio > figure.baseline.ratio * (1 + MAX_RISE):
+                found.append(f"{figure.name} rose from {figure.baseline.ratio:.2f} to {result.ratio:.2f}")
     return found
 
 
@@ -101,14 +107,24 @@ def with_results(benchmarks: Sequence[Benchmark], results: Mapping[str, Result])
 
 
 def table(benchmarks: Sequence[Benchmark]) -> str:
+    """Return the table of the recorded results, followed by a sentence on the setup of each release's rows."""
     lines = ["| Measurement | swarmpy | Peer | Ratio | Benchmark | Release |", "|---|---|---|---|---|---|"]
+    setups = set()
     for benchmark in benchmarks:
         for figure in benchmark.figures:
             if result := figure.recorded:
-                ours, peer = f"{_number(result.ours)} {result.unit}", f"{figure.peer}: {_number(result.peer)}"
+                ours = _with_runtime(f"{_number(result.ours)} {result.unit}", result.runtime)
+                peer = _with_runtime(f"{figure.peer}: {_number(result.peer)}", result.peer_runtime)
+                ratio = f"**{result.ratio:.2f}**" if round(result.ratio, 2) > 1 else f"{result.ratio:.2f}"
                 name = f"`{benchmark.command.split()[0]}`"
-                lines.append(f"| {figure.label} | {ours} | {peer} | {result.ratio:.2f} | {name} | {figure.release} |")
-    return "".join(f"{line}\n" for line in lines)
+                lines.append(f"| {figure.label} | {ours} | {peer} | {ratio} | {name} | {figure.release} |")
+                setups.add((figure.release, result.setup))
+    sentences = [f"Release {release} was measured with {setup}." for release, setup in sorted(setups) if setup]
+    return "".join(f"{line}\n" for line in (*lines, "", *sentences))
+
+
+def _with_runtime(cell: str, runtime: str) -> str:
+    return f"{cell} ({runtime})" if runtime else cell
 
 
 def with_table(page: str, benchmarks: Sequence[Benchmark]) -> str:

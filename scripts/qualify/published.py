@@ -1,6 +1,7 @@
-"""The recorded runs of the qualification, and their table in docs/figures.md.
+"""The qualification's latest verdicts, and their table in docs/contributing/releasing.md.
 
-Every run records itself in `runs/`, whatever its verdict. `python -m scripts.qualify.published` rewrites the table.
+Every run records itself in `verdicts/`, whether it has passed or not, and deletes the runs that the table no longer
+shows. `python -m scripts.qualify.published` rewrites the table.
 """
 
 from __future__ import annotations
@@ -13,12 +14,12 @@ from typing import Final
 import msgspec
 
 from scripts.cluster import ROOT
-from scripts.qualify.figures import PAGE
 from scripts.qualify.report import STAGES, Report
 from swarmpy import __version__
 
-RUNS: Final = Path(__file__).with_name("runs")
-_BEGIN: Final = "<!-- generated from scripts/qualify/runs -->\n"
+RUNS: Final = Path(__file__).with_name("verdicts")
+PAGE: Final = ROOT / "docs" / "contributing" / "releasing.md"
+_BEGIN: Final = "<!-- generated from scripts/qualify/verdicts -->\n"
 _END: Final = "<!-- end of the generated verdicts -->\n"
 _COLUMNS: Final = ("Stage", "Verdict", "Commit", "Seed", "Result")
 _COMMIT_LENGTH: Final = 8
@@ -59,27 +60,33 @@ def read_runs() -> list[Run]:
     return [msgspec.json.decode(path.read_bytes(), type=Run) for path in RUNS.glob("*.json")]
 
 
-def table(runs: Sequence[Run]) -> str:
-    """Return the verdicts of the release that was qualified last.
+def shown_runs(runs: Sequence[Run]) -> dict[str, list[Run]]:
+    """Return each stage's runs for the release that was qualified last.
 
-    Each stage gets a row for every run on the last commit that it ran on, so a retry hides no failure.
+    A stage has every run on the last commit that it ran on, so a retry hides no failure.
     """
     ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
-    shown = [run for run in ordered if run.release == ordered[-1].release]
-    rows = [_COLUMNS, ("---",) * len(_COLUMNS), *_rows(shown)]
+    latest = [run for run in ordered if run.release == ordered[-1].release]
+    shown = {}
+    for stage in dict.fromkeys((*STAGES, *(stage for run in latest for stage in run.stages))):
+        found = [run for run in latest if stage in run.stages]
+        shown[stage] = [run for run in found if run.commit.startswith(found[-1].commit[:_COMMIT_LENGTH])]
+    return shown
+
+
+def table(runs: Sequence[Run]) -> str:
+    rows = [_COLUMNS, ("---",) * len(_COLUMNS), *_rows(runs)]
     return "".join(f"| {' | '.join(row)} |\n" for row in rows)
 
 
 def _rows(runs: Sequence[Run]) -> Iterator[tuple[str, ...]]:
-    for stage in dict.fromkeys((*STAGES, *(stage for run in runs for stage in run.stages))):
-        if not (found := [run for run in runs if stage in run.stages]):
+    for stage, found in shown_runs(runs).items():
+        if not found:
             yield f"`{stage}`", "not run", "", "", ""
-            continue
-        commit = found[-1].commit[:_COMMIT_LENGTH]
-        for run in (run for run in found if run.commit.startswith(commit)):
-            result, version = run.stages[stage], f"{run.release}, {commit} {run.commit.partition(' ')[2]}".strip()
-            verdict = "**failed**" if result.failures else "passed"
-            yield f"`{stage}`", verdict, version, str(run.seed), _result(result)
+        for run in found:
+            version = f"{run.release}, {run.commit[:_COMMIT_LENGTH]} {run.commit.partition(' ')[2]}".strip()
+            verdict = "**failed**" if run.stages[stage].failures else "passed"
+            yield f"`{stage}`", verdict, version, str(run.seed), _result(run.stages[stage])
 
 
 def _result(result: StageResult) -> str:
@@ -97,11 +104,18 @@ def with_table(page: str, runs: Sequence[Run]) -> str:
 
 
 def record(run: Run) -> None:
-    """Store a run, and rewrite the table."""
+    """Store a run, delete those that it replaces, and rewrite the table."""
     RUNS.mkdir(exist_ok=True)
-    path = RUNS / f"{run.release}-{run.ended_at}-{run.seed}.json"
-    path.write_bytes(msgspec.json.format(msgspec.json.encode(run), indent=2) + b"\n")
+    _path(run).write_bytes(msgspec.json.format(msgspec.json.encode(run), indent=2) + b"\n")
+    runs = read_runs()
+    shown = {_path(kept) for found in shown_runs(runs).values() for kept in found}
+    for path in set(map(_path, runs)) - shown:
+        path.unlink(missing_ok=True)
     rewrite_page()
+
+
+def _path(run: Run) -> Path:
+    return RUNS / f"{run.release}-{run.ended_at}-{run.seed}.json"
 
 
 def rewrite_page() -> None:

@@ -6,6 +6,7 @@ from scripts.bench.__main__ import list_benchmarks
 from scripts.qualify import figures
 from scripts.qualify.benchmarks import missing_peers
 from scripts.qualify.figures import Benchmark, Figure, Result
+from swarmpy import __version__
 
 
 def benchmarks(recorded):
@@ -19,25 +20,25 @@ def output(ours, peer, unit):
 @pytest.mark.parametrize(
     ("unit", "ours", "peer", "expected"),
     [
-        ("requests/s", 75, 100, []),
-        ("requests/s", 74, 100, ["rate fell from 1.00 to 0.74"]),
+        ("requests/s", 76, 100, []),
+        ("requests/s", 74, 100, ["rate rose from 1.00 to 1.35"]),
         ("requests/s", 10, 10, []),  # a slower machine
         ("requests/s", 200, 100, []),
         ("s", 133, 100, []),
-        ("s", 135, 100, ["rate fell from 1.00 to 0.74"]),
+        ("s", 135, 100, ["rate rose from 1.00 to 1.35"]),
         ("MB", 50, 100, []),
     ],
 )
-def test_a_ratio_may_fall_by_a_quarter(unit, ours, peer, expected):
+def test_a_ratio_may_rise_by_a_third(unit, ours, peer, expected):
     results = figures.parse_results(output(ours, peer, unit))
     assert figures.regressions(benchmarks(Result(100, 100, unit)), results) == expected
 
 
-def test_small_falls_within_a_release_add_up():
+def test_small_rises_within_a_release_add_up():
     recorded = benchmarks(Result(100, 100, "requests/s"))
     for ours in (90, 80):
         recorded = figures.with_results(recorded, {"rate": Result(ours, 100, "requests/s")})
-    assert figures.regressions(recorded, {"rate": Result(70, 100, "requests/s")}) == ["rate fell from 1.00 to 0.70"]
+    assert figures.regressions(recorded, {"rate": Result(70, 100, "requests/s")}) == ["rate rose from 1.00 to 1.43"]
 
 
 @pytest.mark.parametrize("lines", [[], output(100, None, "s")], ids=["no-result", "no-peer"])
@@ -58,8 +59,23 @@ def test_missing_peers_are_named_with_their_remedy(monkeypatch, tmp_path):
 def test_a_new_result_replaces_the_row():
     updated = figures.with_results(benchmarks(Result(1, 1, "s")), {"rate": Result(31_849.0, 0.012345e7, "requests/s")})
     assert (
-        figures.table(updated).splitlines()[2].startswith("| requests | 31,800 requests/s | HAProxy: 123,000 | 0.26 |")
+        figures.table(updated)
+        .splitlines()[2]
+        .startswith("| requests | 31,800 requests/s | HAProxy: 123,000 | **3.88** |")
     )
+
+
+def test_the_table_names_the_runtimes_and_the_setup_of_a_new_result():
+    fields = {"runtime": "crun", "peer_runtime": "runc", "setup": "2 cores"}
+    line = json.dumps({"bench": "rate", "ours": 1, "peer": 2, "unit": "s", **fields})
+    updated = figures.with_results(
+        benchmarks(Result(1, 1, "s", "runc", "runc", "1 core")), figures.parse_results([line])
+    )
+    assert figures.table(updated).splitlines()[2:] == [
+        f"| requests | 1 s (crun) | HAProxy: 2 (runc) | 0.50 | `web` | {__version__} |",
+        "",
+        f"Release {__version__} was measured with 2 cores.",
+    ]
 
 
 def test_every_headline_benchmark_exists():

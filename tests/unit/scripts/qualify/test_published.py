@@ -5,7 +5,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from scripts.qualify import published
-from scripts.qualify.figures import PAGE
+from scripts.qualify.published import PAGE
 from scripts.qualify.report import Outcome, Report
 from swarmpy import __version__
 
@@ -14,7 +14,7 @@ COMMIT = "0123456789abcdef"
 
 def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
     monkeypatch.setattr(published, "RUNS", tmp_path / "runs")
-    monkeypatch.setattr(published, "PAGE", page := tmp_path / "figures.md")
+    monkeypatch.setattr(published, "PAGE", page := tmp_path / "releasing.md")
     page.write_text(PAGE.read_text())
     failed = Outcome("", ["round 3: `a | b`\nfailed", "another"], "60 minutes")
     first = published.run_of(Report(COMMIT, 1, ["soak", "rebuild"], outcomes={"soak": failed}), 20)
@@ -23,7 +23,9 @@ def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
     for run in (published.run_of(second, 30), first, earlier, replace(first, release="0.1.0", ended_at=10)):
         published.record(run)
     rows = [
-        line for line in page.read_text().splitlines() if line.startswith(("| `soak`", "| `events`", "| `rebuild`"))
+        line
+        for line in page.read_text().partition("<!-- generated")[2].splitlines()
+        if line.startswith(("| `soak`", "| `events`", "| `rebuild`"))
     ]
     version = f"{__version__}, 01234567"
     assert rows == [
@@ -32,6 +34,7 @@ def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
         "| `events` | not run |  |  |  |",
         f"| `rebuild` | **failed** | {version} | 1 | `did not finish` |",
     ]
+    assert sorted(run.ended_at for run in published.read_runs()) == [20, 30]
 
 
 def test_the_page_has_the_recorded_runs():
