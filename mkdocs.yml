@@ -13,6 +13,7 @@ nav:
           - guide/concepts.md
           - guide/web-app.md
           - guide/three-servers.md
+      - Move in:
           - guide/from-compose.md
           - guide/whole-server.md
       - Ship:
@@ -115,6 +116,7 @@ nav:
           - contributing/recipes.md
           - contributing/testing.md
           - contributing/scenarios.md
+          - contributing/measuring.md
           - contributing/documentation.md
           - contributing/releasing.md
       - Manager design: project/manager/DESIGN.md

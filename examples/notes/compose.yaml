@@ -30,12 +30,22 @@ services:
       backup:
         schedule: "@hourly"
         keep: 30d
-        dump: pg_dump -U notes --clean --if-exists
-        restore: psql -U notes -v ON_ERROR_STOP=1
+        dump: sh -c 'pg_dumpall -U "$${POSTGRES_USER:-postgres}" --clean --if-exists'
+        restore:
+          - bash
+          - -c
+          - |
+            set -o pipefail
+            # The image has created some roles already, and the current one cannot be dropped.
+            sed "1,/^.connect / {
+              /^DROP ROLE /d
+              s/^CREATE ROLE .*/DO 'BEGIN & EXCEPTION WHEN duplicate_object THEN END';/
+            }" | psql -U "$${POSTGRES_USER:-postgres}" -d postgres -v ON_ERROR_STOP=1
 
 volumes:
   data:
 
 secrets:
   db_password:
-    x-command: sops decrypt --extract '["db_password"]' secrets.yaml
+    external: true
+    name: ${COMPOSE_PROJECT_NAME}_db_password

@@ -70,7 +70,7 @@ def test_stack_file_is_valid_on_top_of_the_web_application(block, tmp_path):
     (tmp_path / "block.yaml").write_text(block.text)
     (tmp_path / "license.key").write_text("key")
     files = [str(tmp_path / "compose.yaml"), str(tmp_path / "block.yaml")]
-    loaded = load(files, {"SITE": "site.example.com", "MAILER_KEY": "key"}, stdin=io.StringIO)
+    loaded = load(files, {"SITE": "site.example.com", "MAILER_KEY": "key"}, stdin=io.StringIO, project_name="notes")
     options = {"directory": loaded.directory, "environ": loaded.variables, "found": loaded.found}
     converted = convert(loaded.document, "notes", strict=True, **options)
     assert converted.services
