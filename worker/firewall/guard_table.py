@@ -11,6 +11,7 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 from typing import Final
 
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.port_sources import NON_PUBLIC_RANGES, IpNetwork
 from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
 from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup, PortNumber
@@ -83,13 +84,20 @@ def sync_table(sock: Netfilter, key: str, plan: GuardPlan, installed: GuardPlan 
     if plan == GuardPlan():
         delete_table(sock, table, INET)
         return
-    batch = _build(table, plan)
+    try:
+        _sync(sock, table, plan, installed, has_fib=True)
+    except SwarmError as error:
+        if error.code is not Code.NOT_FOUND:
+            raise
+        # The kernel lacks nft_fib_inet. The rules then also apply to traffic that the host routes for other machines.
+        _sync(sock, table, plan, installed, has_fib=False)
+
+
+def _sync(sock: Netfilter, table: str, plan: GuardPlan, installed: GuardPlan | None, *, has_fib: bool) -> None:
+    batch = _build(table, plan, has_fib=has_fib)
     rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
-    if (
-        installed
-        and plan._replace(private=installed.private) == installed
-        and dump.count_rules(sock, table, INET) == rules
-    ):
+    is_same = installed is not None and plan._replace(private=installed.private) == installed
+    if installed is not None and is_same and dump.count_rules(sock, table, INET) == rules:
         batch = NftBatch(family=INET)
         batch.delete_elements(table, _PRIVATE, _elements(installed.private - plan.private))
         batch.add_elements(table, _PRIVATE, _elements(plan.private - installed.private))
@@ -97,7 +105,7 @@ def sync_table(sock: Netfilter, key: str, plan: GuardPlan, installed: GuardPlan 
         sock.commit(batch)
 
 
-def _build(table: str, plan: GuardPlan) -> NftBatch:
+def _build(table: str, plan: GuardPlan, *, has_fib: bool) -> NftBatch:
     batch = NftBatch(family=INET)
     batch.add_table(table)  # so that the delete cannot fail
     batch.delete_table(table)
@@ -106,7 +114,8 @@ def _build(table: str, plan: GuardPlan) -> NftBatch:
     def add_chain(name: str, rules: Iterable[Expressions], base: NftBaseChain | None = None) -> NftVerdict:
         batch.add_chain(table, name, base)
         for rule in rules:
-            batch.add_rule(table, name, *rule)
+            if has_fib or rule[0] != _TO_OTHER_HOST[0]:
+                batch.add_rule(table, name, *rule)
         return NftVerdict(NftVerdictCode.JUMP, name)
 
     def to_ports(name: str, group: PortGroup) -> Expressions:

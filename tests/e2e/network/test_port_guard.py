@@ -11,12 +11,17 @@ import pytest
 
 from scripts.cluster import Cluster, until
 from scripts.cluster.internet import Internet, Site
+from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.cluster import ClusterSpec
+from swarmpy.model.networking.endpoints import Transport
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
 from swarmpy.worker.dataplane.store import load_endpoints
+from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup
+from swarmpy.worker.firewall.guard_table import sync_table
 from swarmpy.worker.machine.namespace import open_in
 from tests.e2e.test_ipv6_clients import seen_address
-from tests.support.netlab import Namespace
+from tests.support.netlab import Namespace, tcp_probe, tcp_server
+from tests.support.nft_host import HOST, HostLab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables", "ipv6")]
 
@@ -149,3 +154,21 @@ async def test_private_clients_keep_their_access_and_the_load_balancer_masks_pub
 
         await cluster.workers[0].cli("swarm", "leave")
         assert not await ruleset_has(cluster.workers[0], "swarmpy_guard")
+
+
+def test_a_kernel_without_routing_lookups_for_inet_tables_closes_the_port_too(tmp_path):
+    class WithoutFib:
+        def __init__(self, sock):
+            self._sock, self.request = sock, sock.request
+
+        def commit(self, batch):
+            if any(b"fib\0" in request.payload for request in batch.requests):
+                raise SwarmError(Code.NOT_FOUND, "no such expression")
+            self._sock.commit(batch)
+
+    plan = GuardPlan(restricted=(PortGroup("", (), frozenset({(Transport.TCP, 6379)})),))
+    with HostLab(tmp_path) as lab, tcp_server(lab.host, HOST, 6379):
+        assert tcp_probe(lab.outside, HOST, 6379)
+        for installed in (None, plan):
+            sync_table(WithoutFib(lab.socket), "key", plan, installed)
+            assert not lab.outside.can_reach(HOST, 6379)
