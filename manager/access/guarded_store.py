@@ -63,13 +63,13 @@ class GuardedStore:
         caller = current_caller()
         return self._store.view() if caller.is_admin else FilteredView(self._store.view(), caller)
 
-    def watch(self, *tables: Table[Any], since: int | None = None) -> Watch:
+    def watch(self, *tables: Table[Any], since: int | None = None, service_id: str = "") -> Watch:
         caller = current_caller()
         if caller.is_admin:
-            return self._store.watch(*tables, since=since)
+            return self._store.watch(*tables, since=since, service_id=service_id)
         wanted = tables or TABLES
         select = CommitFilter(self._store, caller, wanted, since)
-        return self._store.watch(*wanted, SERVICES, since=since, select=select)
+        return self._store.watch(*wanted, SERVICES, since=since, select=select, service_id=service_id)
 
     def snapshot(self) -> Snapshot:
         return self._store.snapshot()

@@ -31,6 +31,7 @@ from swarmpy.manager.deploys.steps import Write, with_events
 from swarmpy.manager.policy.baseline import record_baseline
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
@@ -45,6 +46,8 @@ from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_WARNINGS: Final = 200
 """The most warnings that a deploy stores, so that its row stays small."""
+_MAX_BATCH_ROWS: Final = MAX_CHANGES - 30
+"""The rows that a transaction's writes may change. The rest is left for the deploy's row and its audit records."""
 _METHODS: Final = {
     DeployEventKind.CREATED: "CreateService",
     DeployEventKind.REMOVED: "RemoveService",
@@ -79,6 +82,16 @@ class DeployWriter:
                 Code.OUT_OF_SEQUENCE,
                 f"the deploy of stack {deploy.stack} was modified concurrently, so its next step was not applied",
             )
+        rows = 0
+        for step in (write, *write.followers):
+            deploy, rows_before = self._make_write(tx, deploy, step), rows
+            rows = len(tx.changes())
+            if tx.is_full or rows + (rows - rows_before) > _MAX_BATCH_ROWS:
+                break
+        tx.update(STACK_DEPLOYS, deploy)
+
+    def _make_write(self, tx: Transaction, deploy: StackDeploy, write: Write) -> StackDeploy:
+        """Make one write, and return the deploy with its events."""
         assert deploy.run is not None
         event, events = write.event, list[DeployEvent]()
         warnings: list[str] = []
@@ -107,7 +120,7 @@ class DeployWriter:
             DeployEvent(DeployEventKind.WARNING, event.name, note=text[:MAX_MESSAGE_LENGTH])
             for text in warnings[:capacity]
         )
-        tx.update(STACK_DEPLOYS, with_events(deploy, self._clock.now(), *events, event, *noted))
+        return with_events(deploy, self._clock.now(), *events, event, *noted)
 
     def _change_service(
         self, tx: Transaction, deploy: StackDeploy, write: Write, old: Service | None

@@ -36,7 +36,7 @@ async def watch(store: ApiStore, request: pb.WatchRequest) -> AsyncIterator[pb.W
     """
     tables = tuple(KINDS[kind] for kind in request.kinds if kind in KINDS) or DEFAULT_TABLES
     matches = _service_filter(request) if request.service_id else _match_all
-    with store.watch(*tables, since=request.since or None) as watching:
+    with store.watch(*tables, since=request.since or None, service_id=request.service_id) as watching:
         yield pb.WatchResponse(revision=request.since or store.revision)
         while True:
             response = _build_response(await watching.next(), matches)

@@ -14,6 +14,7 @@ A bad verdict on a changed service stops the deploy. If that service is rolled b
 
 from __future__ import annotations
 
+import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -54,6 +55,8 @@ _KINDS: Final = {
     DeployAction.RETRY: DeployEventKind.RETRIED,
     DeployAction.KEEP: DeployEventKind.KEPT,
 }
+_BATCHED: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED)
+_TARGET_STEPS: Final = 20
 
 
 def next_step(state: DeployState) -> Step:
@@ -74,7 +77,7 @@ def next_step(state: DeployState) -> Step:
     if (stopped := _stop_on_failure(state, results)) is not None:
         return stopped
     if state.pending:
-        return _keep_unchanged(state) or _apply(state, state.plan(state.pending[0]))
+        return _keep_unchanged(state) or _with_followers(state, _apply(state, state.plan(state.pending[0])))
     if unfinished := [name for name, found in results.items() if _is_open(state, name, found)]:
         awaited = tuple(name for name in unfinished if _awaits_user(state.service(name)))
         return state.waiting(f"waits for {_some(unfinished)}", awaited if len(awaited) == len(unfinished) else ())
@@ -178,8 +181,29 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
         return state.waiting(f"waits for {successor.name}, which takes a route from {step.name}", awaited)
     if (first := _wait_for_dependencies(state, step) or _make_way(state, step.name, step.spec)) is not None:
         return first
-    route_holders = conflicting_services(step.spec, _later_services(state))
+    route_holders = conflicting_services(step.spec, _later_services(state)) if step.spec.routes else ()
     return Write(event, step.spec, route_holders, regressions.baseline_for(state, step))
+
+
+def _with_followers(state: DeployState, first: Step) -> Step:
+    """Add the writes that can follow a write at once, so that the number of steps does not grow with the stack.
+
+    Each step judges every service and stores the deploy's whole row, so one step per service would cost quadratic time.
+    """
+    if not isinstance(first, Write) or first.route_holders or first.event.kind not in _BATCHED:
+        return first
+    writes = [first]
+    while len(writes) <= len(state.deploy.services) // _TARGET_STEPS:
+        state = DeployState(state.view, with_events(state.deploy, state.now_s, writes[-1].event), state.now_s)
+        written = {write.event.name for write in writes}
+        # The view lacks the earlier writes, so it cannot show whether a dependent of theirs must wait.
+        if not state.pending or not written.isdisjoint(state.dependency_names(state.pending[0])):
+            break
+        step = _apply(state, state.plan(state.pending[0]))
+        if not isinstance(step, Write) or step.route_holders or step.event.kind is not first.event.kind:
+            break
+        writes.append(step)
+    return dataclasses.replace(first, followers=tuple(writes[1:]))
 
 
 def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:
@@ -277,7 +301,7 @@ def _make_way(state: DeployState, name: str, spec: ServiceSpec) -> Step | None:
     """Return the next step that makes other services free the ports and volumes that `spec` needs."""
     ports = [port for port in spec.endpoint.ports if port.published]
     is_new = state.service(name) is None
-    for holder in _later_services(state):
+    for holder in _later_services(state) if ports else remaining_removals(state):
         released = without_ports(holder.spec, ports)
         if holder.name in state.run.pruned:
             if released is not None or must_not_overlap(holder, spec, is_new=is_new and state.is_running(holder.id)):
@@ -330,4 +354,7 @@ def _remove_unused(state: DeployState) -> Step | None:
 
 
 def _some(names: Sequence[str]) -> str:
+    if len(names) > _TARGET_STEPS:  # round the number, because each new text stores the deploy's row again
+        unit = 10 ** (len(str(len(names))) - 1)
+        return f"at least {len(names) // unit * unit} services"
     return ", ".join(names) if len(names) <= 3 else f"{', '.join(names[:3])} and {len(names) - 3} more"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import dataclasses
 import math
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
@@ -39,6 +40,8 @@ ACTIVE_INTERVAL_S: Final = 0.25
 
 Each level of dependencies can delay the deploy this much.
 """
+VERDICTS_PER_S: Final = 200
+"""The rate at which a deploy's verdicts are polled. Each poll reads those of all its services."""
 KEEP_WITHOUT_STACK_S: Final = 60.0
 """How long the client has to read the result of a deploy that created nothing."""
 KEEP_INTERRUPTED_S: Final = 600.0
@@ -89,8 +92,7 @@ class DeployController:
             for deploy_id in [deploy.id for deploy in unsettled if not deploy.is_active]:
                 async with self._failing_only(deploy_id):
                     await self._store.update(partial(self._settle, deploy_id))
-            is_busy = any(deploy.is_active and deploy.run and not deploy.run.awaited for deploy in unsettled)
-            interval_s = ACTIVE_INTERVAL_S if is_busy else INTERVAL_S
+            interval_s = min(map(_interval_s, unsettled), default=INTERVAL_S)
             deadline_s = self._clock.monotonic() + interval_s if unsettled or handovers else None
             await next_or_deadline(watch, self._clock, deadline_s)
 
@@ -134,6 +136,9 @@ class DeployController:
                 return  # the next pass decides again
             if error.retryable:
                 raise
+            if step.followers:  # any of the writes may be the cause
+                await self._take(deploy, dataclasses.replace(step, followers=()), probes)
+                return
             await self._take(deploy, after_refusal(self._state(view, deploy), step, error), probes)
 
     async def _probe(self, deploy: StackDeploy, probe: Probe) -> None:
@@ -171,6 +176,14 @@ class DeployController:
             tx.delete(STACK_DEPLOYS, deploy.id)
         elif judged.ended_at and not deploy.ended_at:
             tx.update(STACK_DEPLOYS, judged)
+
+
+def _interval_s(deploy: StackDeploy) -> float:
+    """Return the time until a deploy's next poll. A large deploy that only awaits its verdicts is polled less often."""
+    if deploy.run is None or not deploy.is_active or deploy.run.awaited:
+        return INTERVAL_S
+    is_applied = len(deploy.run.latest_events()) >= len(deploy.services)
+    return max(ACTIVE_INTERVAL_S, is_applied * len(deploy.services) / VERDICTS_PER_S)
 
 
 def _next_step(state: DeployState) -> Step:

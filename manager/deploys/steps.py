@@ -39,12 +39,14 @@ class Write:
         spec: the spec to store, except for a removal.
         route_holders: the services that give up their routes in the same transaction.
         baseline: what to judge the new version against; see `WriteOptions`.
+        followers: the next writes, which are of the same kind, and share this one's transaction as far as they fit.
     """
 
     event: DeployEvent
     spec: ServiceSpec | None = None
     route_holders: tuple[Service, ...] = ()
     baseline: Baseline | None = None
+    followers: tuple[Write, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -140,12 +142,16 @@ class DeployState:
         return plan_service(self.desired_spec(name), service, tasks)
 
     def dependencies(self, name: str) -> list[Service]:
-        """Return the services that a service depends on, even indirectly."""
+        """Return the existing services among the `dependency_names`."""
+        return list(filter(None, map(self.service, self.dependency_names(name))))
+
+    def dependency_names(self, name: str) -> list[str]:
+        """Return the names of the services that a service depends on, even indirectly."""
         names = [name]
         for dependent in names:  # the list grows while it is read
             if (row := self.staged.get(dependent)) is not None and row.desired is not None:
                 names += [other for other in row.desired.after if other not in names]
-        return list(filter(None, map(self.service, names[1:])))
+        return names[1:]
 
     def judge(self, name: str) -> ServiceResult:
         """Return the result of the version that the deploy has stored or kept."""

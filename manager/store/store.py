@@ -108,11 +108,14 @@ class Store:
         """Return a read-only view of the applied state, valid until the next await."""
         return self._view
 
-    def watch(self, *tables: Table[Any], since: int | None = None, select: CommitSelector | None = None) -> Watch:
+    def watch(
+        self, *tables: Table[Any], since: int | None = None, select: CommitSelector | None = None, service_id: str = ""
+    ) -> Watch:
         """Watch the commits that touch `tables` (none given: all) after revision `since` (None: from now on).
 
         Args:
             select: applied to each commit as it is read.
+            service_id: see `Watch`.
 
         Raises:
             CompactedError: the history does not reach back to `since`; the error has the revision to start at.
@@ -120,7 +123,7 @@ class Store:
         start = self._history.last if since is None else since
         if start < self._history.first - 1:
             raise CompactedError(start, self._history.last)
-        return Watch(self._history, frozenset(tables or TABLES), start, select)
+        return Watch(self._history, frozenset(tables or TABLES), start, select, service_id)
 
     async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R:
         """Run `change` now against the applied and pending state, and return its result once it is applied.

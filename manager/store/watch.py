@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
 from types import TracebackType
 from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias
 
@@ -12,7 +12,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import Table
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, Table
 from swarmpy.util.aio.stalls import working
 from swarmpy.util.clock import Clock, wait_with_timeout
 
@@ -41,13 +41,23 @@ class CompactedError(SwarmError):
 
 
 class Watch:
-    """The commits that touch some tables, in order. Use it as a context manager, on the store's event loop."""
+    """The commits that touch some tables, in order. Use it as a context manager, on the store's event loop.
+
+    Args:
+        service_id: lets it skip the commits that change only other services and their tasks. A deploy has such a watch
+            for each service, so waking them all for each commit would cost quadratic time.
+    """
 
     def __init__(
-        self, history: CommitHistory, tables: frozenset[Table[Any]], since: int, select: CommitSelector | None = None
+        self,
+        history: CommitHistory,
+        tables: frozenset[Table[Any]],
+        since: int,
+        select: CommitSelector | None = None,
+        service_id: str = "",
     ) -> None:
         self._history = history
-        self._select = select
+        self._select, self._service_id = select, service_id
         self._tables = tables
         self._read = since
         self._pending = False
@@ -117,11 +127,12 @@ class Watch:
         """Return a number that changes whenever the reader returns to this watch, or None while it is waiting."""
         return self._uses if self._waiter is None else None
 
-    def on_commit(self, revision: int, tables: frozenset[Table[Any]]) -> None:
-        """Notify the watch of a new commit. If it is caught up, it skips commits to other tables without waking."""
+    def on_commit(self, revision: int, tables: frozenset[Table[Any]], services: Container[str] | None) -> None:
+        """Notify the watch of a new commit. If it is caught up, it skips commits of no interest without waking."""
         if self._pending or revision <= self._read:
             return
-        if self._tables.isdisjoint(tables):
+        is_unrelated = self._service_id and services is not None and self._service_id not in services
+        if is_unrelated or self._tables.isdisjoint(tables):
             self._read = revision
         else:
             self.wake()
@@ -143,6 +154,14 @@ class Watch:
         if commit.tables <= self._tables:
             return commit
         return Commit(commit.revision, tuple(change for change in commit.changes if change.table in self._tables))
+
+
+def _changed_services(commit: Commit) -> set[str] | None:
+    """Return the ids of the services whose rows or tasks a commit changes; None if it changes a node."""
+    if NODES in commit.tables:
+        return None
+    tasks = filter(None, (change.after or change.before for change in commit.changes_to(TASKS)))
+    return {change.id for change in commit.changes_to(SERVICES)} | {task.service_id for task in tasks}
 
 
 class CommitHistory:
@@ -189,8 +208,9 @@ class CommitHistory:
             dropped = self._commits.popleft()
             self._changes -= 1 + len(dropped.changes)
             self._replaced_bytes -= dropped.replaced_bytes
+        services = _changed_services(commit)
         for watch in self._watches:
-            watch.on_commit(commit.revision, commit.tables)
+            watch.on_commit(commit.revision, commit.tables, services)
 
     def restart(self, revision: int) -> None:
         """Forget everything: the state was replaced as a whole and is now at `revision`."""

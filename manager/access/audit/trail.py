@@ -15,7 +15,7 @@ from swarmpy.manager.access.audit.records import MAX_TARGETS, call_record, chang
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import SSO_ISSUERS, TOKENS, USERS
+from swarmpy.manager.store.tables import SERVICES, SSO_ISSUERS, TOKENS, USERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.access.audit import INTERRUPTED, OK, STARTED, AuditRecord, AuditTarget
 from swarmpy.rpc.policy import Audit, policy_of
@@ -51,8 +51,13 @@ class AuditTrail:
         is_enabled = audit_log.is_enabled(tx) or any(change.table in (USERS, TOKENS, SSO_ISSUERS) for change in changes)
         if not is_enabled or policy_of(caller.method).audit is Audit.OUTCOME:
             return
-        if (record := change_record(tx, caller, self._clock.now(), changes)) is not None:
-            audit_log.append(tx, record)
+        # A large deploy changes more services in one transaction than a record can name.
+        services = [change for change in changes if change.table is SERVICES] if caller.in_deploy else []
+        others = [change for change in changes if change.table is not SERVICES]
+        parts = [[*services[at : at + MAX_TARGETS], *others] for at in range(0, len(services), MAX_TARGETS)]
+        for part in parts if len(parts) > 1 else [changes]:
+            if (record := change_record(tx, caller, self._clock.now(), part)) is not None:
+                audit_log.append(tx, record)
 
     async def record_access(
         self, caller: Principal, targets: Sequence[AuditTarget] = (), detail: str = "", result: str = OK

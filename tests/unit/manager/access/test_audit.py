@@ -326,3 +326,14 @@ async def test_a_client_that_follows_the_log_outlasts_a_timeout_but_not_an_outag
     assert [record.user for record in (await anext(pages)).records] == ["ada"]
     with pytest.raises(SwarmError, match="no response"):
         await anext(pages)
+
+
+async def test_every_service_of_a_large_deploys_step_is_named():
+    rows = [Service(id=f"s{number}", spec=ServiceSpec(name=f"s{number}")) for number in range(9)]
+    async with running_store() as store:
+        audited = Audited(store)
+        await audited.start()
+        with acting_as(dataclasses.replace(ADA, token_id="", in_deploy="d")):
+            await audited.api.update(lambda tx: [tx.create(SERVICES, row).id for row in rows])
+        targets = [target for record in store.view().all(AUDIT_RECORDS) for target in record.targets]
+    assert sorted(target.name for target in targets if target.kind == "service") == [row.name for row in rows]

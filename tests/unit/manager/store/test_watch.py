@@ -10,9 +10,10 @@ import pytest
 
 from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CONFIGS, SERVICES, TASKS
+from swarmpy.manager.store.tables import CONFIGS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.watch import MIN_HISTORY_CHANGES, CompactedError, next_or_deadline
+from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import Service
@@ -229,3 +230,16 @@ async def test_a_small_store_keeps_a_short_history(rows: int, is_kept: bool) -> 
             store.watch(since=since)
         with store.watch(since=since + 100) as watch:
             assert watch.drain()[-1].revision == store.revision
+
+
+async def test_a_watch_of_one_service_is_not_woken_for_others() -> None:
+    async with running_store() as store:
+        with store.watch(SERVICES, TASKS, NODES, service_id="s") as watch:
+            await put(store, SERVICES, service("other"))
+            await put(store, TASKS, Task(id="t", service_id="other", spec_version=1, slot=1))
+            assert watch.poll() is None
+            for table, row in ((SERVICES, service("s")), (TASKS, task("a")), (NODES, Node(id="n"))):
+                await put(store, table, row)
+                assert [commit.changes[0].id for commit in watch.drain()] == [row.id]
+            await store.update(lambda tx: tx.delete(TASKS, "a"))
+            assert len(watch.drain()) == 1
