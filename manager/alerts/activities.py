@@ -14,7 +14,7 @@ from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.workload.task import sanitize_text
 
 _ACTIVITIES: Final = {activity.key: activity for activity in Activity}
-_CRITICAL: Final = frozenset({Activity.DATA_PLANE, Activity.NETWORK})
+_CRITICAL: Final = frozenset({Activity.DATA_PLANE, Activity.NETWORK, Activity.PORT_GUARD})
 _MAX_NAMES: Final = 10
 
 

@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 
 from swarmpy.errors import SwarmError, precondition
+from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.networking.endpoints import (
     EndpointsUpdate,
     HostPort,
@@ -22,6 +23,7 @@ from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, is_restrict
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.util.files import write_atomic
+from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.dataplane.port_access import NodeRows, port_name
 from swarmpy.worker.firewall import guard_plan
 from swarmpy.worker.firewall.guard_plan import GuardPlan, LocalTask
@@ -137,11 +139,12 @@ class PortGuard:
         await self._recovered.wait()
         async with self._lock:
             try:
-                plan, ports = await self._plan()
-                if plan != self._installed or self._needs_check:
-                    installed, self._installed, self._needs_check = self._installed, None, False
-                    await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports))
-                    self._installed = plan
+                with attempt(Activity.PORT_GUARD):
+                    plan, ports = await self._plan()
+                    if plan != self._installed or self._needs_check:
+                        installed, self._installed, self._needs_check = self._installed, None, False
+                        await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports))
+                        self._installed = plan
                 self.problem = ""
             except SwarmError as error:
                 problem = f"the nftables rules that guard this node's ports cannot be installed: {error.message}"

@@ -30,6 +30,7 @@ class Activity(enum.Enum):
     LOG_FORWARDING = "forward its tasks' logs", "lines are dropped once the buffer is full", 300
     MANAGER = "start or stop its manager", "the swarm may tolerate fewer failures than it seems to", 300
     NETWORK = "update its task networks", "its tasks may not reach new tasks on other nodes", 300
+    PORT_GUARD = "install the nftables rules that guard its ports", "plain processes accept any client", 60
     RESERVE = "watch its reserve of memory or processes", "tasks may starve the node", 300
     SENT_DIRECTORIES = "update a sent directory", "data that tasks write there may go unnoticed", 1800
     SNAPSHOTS = "compact its Raft log", "the log grows until the disk is full", 600

@@ -12,6 +12,7 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.alerts.issues import Remedy
 from swarmpy.model.cluster.node import Node, NodeSpec
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
 from swarmpy.model.storage.backup import BackupStatus, BackupWork
 from swarmpy.model.storage.backup_target import BackupTarget
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
@@ -33,6 +34,7 @@ SAMPLES = {
     ],
     "BackupWork": list(BackupWork),
     "BackupTarget": [BackupTarget(id="t", name="main", url="/backups")],
+    "ServicePort": [ServicePort(5432, 5432), ServicePort(6379, mode=PublishMode.HOST)],
     "VolumeTransfer": [VolumeTransfer(volumes=("data",))],
 }
 """The arguments to try, by the annotation of a parameter."""

@@ -17,6 +17,7 @@ from swarmpy.model.networking.endpoints import (
     ServicePort,
     Transport,
 )
+from swarmpy.worker.concurrency.activities import ActivityMonitor
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.firewall.guard import PortGuard
 from swarmpy.worker.firewall.guard_plan import GuardPlan, LocalTask
@@ -69,6 +70,21 @@ async def test_a_task_does_not_start_if_its_restricted_port_would_be_open(tmp_pa
     guard.is_broken = False
     await guard.before_start(CONTAINER)
     assert (bool(guard.plan.restricted), guard.problem) == (True, "")
+
+
+async def test_rules_that_cannot_be_installed_are_a_fault_until_they_can(tmp_path):
+    guard, monitor, clock = RecordingGuard(tmp_path, [CONTAINER]), ActivityMonitor(), FakeClock()
+    guard.is_broken = True
+    counting = asyncio.ensure_future(monitor.run(clock, lambda: False))
+    with monitor.receiving():
+        for _ in range(8):
+            await guard.enforce()
+            await clock.advance(10)
+        assert [(fault.activity, fault.problem) for fault in monitor.faults()] == [("port_guard", "no nf_tables")]
+        guard.is_broken = False
+        await guard.enforce()
+    counting.cancel()
+    assert monitor.faults() == ()
 
 
 async def test_the_load_balancer_resets_a_client_that_is_not_admitted():
