@@ -61,6 +61,7 @@ nav:
           - reference/data-protection.md
           - reference/sso.md
           - reference/audit.md
+          - reference/security.md
       - Services:
           - reference/stack-files.md
           - reference/project-files.md

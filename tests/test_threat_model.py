@@ -1,9 +1,10 @@
-"""Every guarantee in SECURITY.md has tests that exist. tests/GUARANTEES.md names them."""
+"""Every guarantee in docs/reference/security.md has tests that exist. tests/GUARANTEES.md names them."""
 
 import re
 from pathlib import Path
 
 TESTS = Path(__file__).resolve().parent
+PAGE = TESTS.parent / "docs/reference/security.md"
 TEST_NAME = re.compile(r"`(test_\w+)`")
 
 
@@ -14,7 +15,7 @@ def guarantee_rows(page):
     return [row.strip("| ").split(" | ") for table in tables for row in table.splitlines()]
 
 
-GUARANTEES = [cells[0] for cells in guarantee_rows(TESTS.parent / "SECURITY.md")]
+GUARANTEES = [cells[0] for cells in guarantee_rows(PAGE)]
 TESTS_BY_QUOTE = {
     quote.removesuffix(" …"): TEST_NAME.findall(tests) for quote, tests in guarantee_rows(TESTS / "GUARANTEES.md")
 }
@@ -35,5 +36,5 @@ def test_the_named_tests_exist():
     assert {name for names in TESTS_BY_QUOTE.values() for name in names} - defined == set()
 
 
-def test_security_policy_leaves_test_names_to_the_other_page():
-    assert TEST_NAME.findall((TESTS.parent / "SECURITY.md").read_text()) == []
+def test_the_reference_leaves_test_names_to_the_other_page():
+    assert TEST_NAME.findall(PAGE.read_text()) == []

@@ -34,7 +34,7 @@ MAX_REF_BYTES = 255
 class NodeClient:
     """The containers, images, volumes and local networks of one node of the cluster; see `Client.on_node`.
 
-    The node allows only some calls (SECURITY.md lists them) and refuses the others with PERMISSION_DENIED.
+    The node allows only some calls (see security.md in the manual) and refuses the others with PERMISSION_DENIED.
     """
 
     def __init__(self, ref: str, transport: ClientTransport, call: Caller, *metadata: tuple[str, bytes]) -> None:

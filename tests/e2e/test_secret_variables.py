@@ -120,7 +120,7 @@ async def test_tasks_get_the_value_and_nothing_shows_it(tmp_path: Path) -> None:
         assert [one.id for one in await swarm.running("shop_web", 1)] == [task.id]
         assert (await swarm.client.services.get("shop_web")).service.spec_version == 2
         stored = {Path(path).name for path in on_disk(node, CANARY)}
-        assert stored <= {"spec.json", "config.json", "meta.db"}, "SECURITY.md lists where the value rests"
+        assert stored <= {"spec.json", "config.json", "meta.db"}, "security.md lists where the value rests"
 
         flags = ("-d", "--name=failing", "--restart-condition=none", "--secret=source=shop_database,env=URL")
         await node.cli("service", "create", *flags, "--resolve-image=never", "web:1", *FAILING)
