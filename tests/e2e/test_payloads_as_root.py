@@ -30,7 +30,7 @@ async def test_each_task_gets_its_own_owner_and_mode(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("settings", "reader", "owner"),
     [
-        ({"mode": 0o440}, FileReader(1000, 1001), (1000, 1001)),
+        ({"mode": 0o440}, FileReader(1000, 1001), (0, 1001)),
         ({"mode": 0o400}, FileReader(1000, 0), (1000, 0)),
         ({"mode": 0o440}, FileReader(1000, 1001, (0,)), (0, 0)),
         ({"mode": 0o444}, FileReader(1000, 1001), (0, 0)),

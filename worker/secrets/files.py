@@ -38,11 +38,14 @@ class FileReader(NamedTuple):
     groups: tuple[int, ...] = ()
 
     def with_access(self, reference: FileReference) -> FileReference:
-        """Return the reference with this user as its owner, if the default owner would lock the user out."""
+        """Return the reference with this user's group, or as this user's, if the default would lock the user out.
+
+        Root stays the owner if the group is enough. sudo and PostgreSQL refuse such a file from any other owner.
+        """
         readable = stat.S_IROTH | (stat.S_IRGRP if 0 in (self.gid, *self.groups) else 0)
         if not self.uid or reference.mode & readable or (reference.uid, reference.gid) != ("0", "0"):
             return reference
-        return replace(reference, uid=str(self.uid), gid=str(self.gid))
+        return replace(reference, uid="0" if reference.mode & stat.S_IRGRP else str(self.uid), gid=str(self.gid))
 
 
 _ROOT: Final = FileReader()
