@@ -20,12 +20,16 @@ from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.policy.quotes import sent_texts
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.restored_policy import read_payload
+from swarmpy.manager.store.tables import SERVICE_HISTORY
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.deploys.deploy_report import lasting_changes
 from swarmpy.model.deploys.history import DeployChange, DeployRecord
 from swarmpy.model.deploys.renames import has_same_image
 from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult
 from swarmpy.model.spec.payloads import archives, file_references
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.service import version_id
 
 _WORD: Final = re.compile(r"(/{0,2})([\w.-]+)(://)?")
 _MAX_SEARCHED_BYTES: Final = 64 * 1024
@@ -45,22 +49,37 @@ class MissingServices:
         created = {record.name for record in records if record.change is DeployChange.CREATED}
         self._created = [spec for name, spec in self._present.items() if name in created]
         self._after: dict[str, tuple[str, ...]] = {}
-        removed = dict.fromkeys(self._read_earlier_deploys(records[0].revision))  # a user may have removed them since
+        removed = dict.fromkeys(self._read_earlier_deploys(records))  # a user may have removed them since
         removed |= {record.name: record.before for record in records if record.change is DeployChange.REMOVED}
         self.specs = {
             name: spec or ServiceSpec(name=name) for name, spec in removed.items() if name not in self._present
         }
 
-    def _read_earlier_deploys(self, revision: int) -> Iterator[str]:
-        """Yield the services of the last complete deploys before `revision`, and note their dependencies."""
+    def _read_earlier_deploys(self, records: Sequence[DeployRecord]) -> Iterator[str]:
+        """Yield the services of the last complete deploys before `records`, and note their dependencies.
+
+        A deploy that has failed or was rolled back counts only for the changes that it has left behind.
+        """
         for deploy in stack_deploys(self._view, self._stack):
-            is_earlier = all(entry.spec_revision < revision for entry in deploy.services)
+            is_earlier = all(entry.spec_revision < records[0].revision for entry in deploy.services)
             if deploy.run is None or not deploy.is_submitted or deploy.restore is not None or not is_earlier:
                 continue
-            self._after = {service.name: service.after for service in deploy.run.dependencies} | self._after
-            yield from (entry.name for entry in deploy.services)
-            if not deploy.is_partial:
+            names = [entry.name for entry in deploy.services]
+            if is_abandoned := deploy.is_undone or deploy.result in (DeployResult.FAILED, DeployResult.ROLLED_BACK):
+                undone = {entry.name for entry in deploy.services if self._is_undone(entry, records)}
+                names = [name for name in lasting_changes(deploy.run) if name not in undone]
+            after = {service.name: service.after for service in deploy.run.dependencies}
+            self._after = {name: after.get(name, ()) for name in names} | self._after
+            yield from names
+            if not deploy.is_partial and not is_abandoned:
                 return
+
+    def _is_undone(self, entry: DeployedService, records: Sequence[DeployRecord]) -> bool:
+        """Return whether a service no longer had the version from an earlier deploy when the latest one changed it."""
+        for record in (record for record in records if record.name == entry.name):
+            kept = self._view.get(SERVICE_HISTORY, version_id(record.id, entry.spec_version))
+            return kept is not None and record.before is not None and kept.spec.task != record.before.task
+        return False
 
     def check(self, earlier: Sequence[ServiceSpec]) -> None:
         """Raise FAILED_PRECONDITION if one of the specs that a rollback restores needs a missing service."""
@@ -73,7 +92,7 @@ class MissingServices:
                 raise precondition(
                     f"stack {self._stack} cannot be rolled back, so nothing was changed: service {missing} was "
                     f"removed, and {reason}. A rollback creates no service: deploy the earlier Compose file with "
-                    "--prune"
+                    f"--prune. If it is not needed, use `swarmpy service rollback {spec.name}`"
                 )
 
     def _needs(self, spec: ServiceSpec, resolved: set[str], served: set[str]) -> Iterator[tuple[str, str]]:

@@ -77,6 +77,15 @@ async def test_other_signs_that_a_removed_service_is_needed(project, before, aft
     assert reason in await refusal(project)
 
 
+async def test_a_dependency_counts_after_a_rollback_of_another_service(project):
+    await deploy(project, api="image: 'api:1'", web="image: 'web:1'")
+    await deploy(project, api="image: 'api:2'", cache="image: cache", web="image: 'web:2', depends_on: [cache]")
+    await project.run("service rollback -d shop_api")
+    await prove_good(project.api, "shop_api")
+    await deploy(project, api="image: 'api:1'", web="image: 'web:3'")
+    assert "depends on it" in await refusal(project)
+
+
 async def test_a_service_that_a_user_has_removed_after_the_deploy_counts(project):
     await deploy(project, cache="image: cache", web="image: web, environment: [CACHE=cache]")
     await deploy(project, flags="", web="image: web")
