@@ -41,7 +41,7 @@ _MESSAGES_BY_PATTERN: Final = (
     # runc
     (r'failed to write \\?"(?P<name>[^"\\]+)\\?": write \S+/cpuset\.(?:cpus|mems): ', _INVALID_CPUSET),
     (rf"{_RUNC_EXEC_PREFIX}executable file not found in \$PATH", _NOT_IN_PATH),
-    (rf"{_RUNC_EXEC_PREFIX}stat [^:]+: no such file or directory", _MISSING),
+    (rf"{_RUNC_EXEC_PREFIX}stat (?P=name): no such file or directory", _MISSING),
     (rf"{_RUNC_EXEC_PREFIX}(?:permission denied|is a directory)", _NOT_EXECUTABLE),
     (r"exec (?P<name>\S+): no such file or directory", _NO_INTERPRETER),
     (r"exec (?P<name>\S+): exec format error", _WRONG_FORMAT),

@@ -21,6 +21,10 @@ LAYERS = (
             'exec: "nope": executable file not found in $PATH: unknown',
             "command not found: 'nope' is not in the container's PATH",
         ),
+        (
+            'exec: "curl a:1/": stat curl a:1/: no such file or directory',
+            "command not found: the image has no 'curl a:1/'",
+        ),
         ('exec: "/no": stat /no: no such file or directory: unknown', "command not found: the image has no '/no'"),
         ('exec: "/etc": permission denied: unknown', "command '/etc' in the image is not executable"),
         ("exec /run.sh: no such file or directory", "its interpreter or loader is not in the image"),
