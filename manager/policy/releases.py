@@ -51,6 +51,8 @@ def undo_advice(view: StoreView, stack: str, release: Release) -> str:
     ]
     if not updated:
         return "deploy a fix, since there is no earlier version to roll back to"
+    if all(_has_version(view, service, earlier) for service, earlier in updated):
+        return "nothing more is needed: it was rolled back, and this issue ends once enough requests succeed"
     last = next(reversed(_deploys(view, stack)), None)
     is_current = all(service.spec_version == earlier + 1 for service, earlier in updated)
     if is_current and last is not None and last.id == release.id and not last.is_undone:
@@ -58,6 +60,12 @@ def undo_advice(view: StoreView, stack: str, release: Release) -> str:
     commands = sorted(f"`swarmpy service rollback --to {earlier} {service.name}`" for service, earlier in updated)
     more = f", and roll back {len(commands) - _MAX_COMMANDS} more" if len(commands) > _MAX_COMMANDS else ""
     return f"run {' and '.join(commands[:_MAX_COMMANDS])}{more}"
+
+
+def _has_version(view: StoreView, service: Service, number: int) -> bool:
+    """Return whether a service has the spec of an earlier version again."""
+    kept = view.get(SERVICE_HISTORY, version_id(service.id, number))
+    return kept is not None and service.spec_version > number + 1 and kept.spec == service.spec
 
 
 def _deploys(view: StoreView, stack: str) -> list[StackDeploy]:

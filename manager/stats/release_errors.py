@@ -8,7 +8,8 @@ starts, the earlier intervals set the route's limit. Here a route usually fails 
     1, 80, 80, 1, 1, 1, 1 %                       a burst: each of `EVIDENCE_INTERVALS` must be above the limit
     30, 30, 30, 30, 30, 30, 30 %                  broken, until the latest intervals together are within the limit
 
-A later release does not end that by itself, since it may be a mere restart. It must halve the errors.
+A later release does not end that by itself, since it may be a mere restart. It must halve the errors. The same
+holds if it comes before the evidence is complete.
 """
 
 from __future__ import annotations
@@ -32,6 +33,7 @@ WATCHED_INTERVALS: Final = 20
 """How long after its rollout a release is blamed for new errors. It is also the length of a route's history."""
 MIN_RATIO: Final = 0.02
 """The share of failed requests that is never an issue."""
+_SUSPECT_EVIDENCE: Final = math.log(1e3)
 _UNSEEN_ERRORS: Final = 2
 """Added to the errors before a release, since a few requests without an error do not prove that there are none."""
 
@@ -100,12 +102,21 @@ class ReleaseMonitor:
         """Set the limits for a new release. A route keeps its limit if the previous release had no full interval."""
         limits = {limit.address: limit for limit in watch.limits}
         for address, history in self._routes.items():
-            if (limit := limits.get(address)) is not None and limit.errors:
-                limits[address] = replace(limit, max_ratio=max(limit.max_ratio, limit.errors / limit.requests / 2))
+            if (limit := limits.get(address)) is not None and (ratio := _excess_ratio(limit, history)):
+                limits[address], release = replace(limit, max_ratio=max(limit.max_ratio, ratio / 2)), watch.release
             elif history.closed:
                 limits[address] = _limit_after(address, history)
         self._routes = {address: _RouteHistory(now_s, is_warming_up=True) for address in self._routes}
-        return replace(watch, release=watch.release if watch.exceeded else release, limits=tuple(limits.values()))
+        return replace(watch, release=release, limits=tuple(limits.values()))
+
+
+def _excess_ratio(limit: ErrorLimit, history: _RouteHistory) -> float:
+    """Return the share of failed requests if a route is broken, or has been above its limit so far; otherwise 0."""
+    if limit.errors:
+        return limit.errors / limit.requests
+    total = sum(history.closed, Proportion())
+    is_lasting = all(interval.ratio > limit.max_ratio for interval in history.closed)
+    return total.ratio if is_lasting and evidence_above(total, limit.max_ratio) >= _SUSPECT_EVIDENCE else 0.0
 
 
 def _limit_after(address: str, history: _RouteHistory) -> ErrorLimit:

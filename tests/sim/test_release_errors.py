@@ -66,6 +66,7 @@ class Site:
 
     async def follow_advice(self, issue):
         await run_command(self.cluster, *re.findall(r"`swarmpy ([^`]*)`", issue.fix)[-1].split(), "--detach")
+        assert "it was rolled back" in (await self.issue()).fix
         await self.cluster.wait(180)
         assert self.app.numbers["api"] == 1 and await self.issue() is None
 
@@ -119,6 +120,17 @@ async def test_neither_an_election_nor_a_restart_hides_a_broken_release(world):
         issue = await site.issue()
         assert "before deploy 2" in issue.cause
     assert issue.fix.endswith(f"run `swarmpy service rollback --to 1 {API}`")
+    await site.follow_advice(issue)
+
+
+@scenario
+async def test_a_restart_before_the_evidence_is_complete_does_not_hide_a_broken_release(world):
+    site = await Site.start(world, {1: 0, 2: 0.3}, requests_per_s=4)
+    await site.app.start(*release(2))
+    assert await site.first_issue(120) is None
+    await site.update_api(force_update=1)
+    issue = await site.first_issue(300)
+    assert issue is not None and "against 0% before deploy 2" in issue.cause
     await site.follow_advice(issue)
 
 
