@@ -31,6 +31,7 @@ MODULES = (attachment, cluster, config, endpoints, issues, network, node, route,
 MODULES += (access_spec,)
 LOCAL_ONLY = {
     "Model",
+    "_PortSources",
     "EndpointsUpdate",
     "Backend",
     "Neighbour",
