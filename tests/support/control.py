@@ -179,6 +179,11 @@ class _SteadyClock(FakeClock):
     def now(self) -> float:
         return self.wall_s
 
+    def skip(self, seconds: float) -> None:
+        """Move both times at once. The wall time alone would be a jump of the clock, which restarts every wait."""
+        self.wall_s += seconds
+        self._now_s += seconds
+
 
 async def _respond_ok(request: SmokeTest, timeout_s: float) -> int:
     return 200
@@ -305,7 +310,7 @@ class FakeCluster:
     def wait(self, seconds: float) -> None:
         """Let wall time pass."""
         with self.at_once():
-            self.clock.wall_s += seconds
+            self.clock.skip(seconds)
             self._come_to_rest()
 
     def new_id(self, kind: str) -> str:
