@@ -53,7 +53,10 @@ def undo_advice(view: StoreView, stack: str, release: Release) -> str:
         return "deploy a fix, since there is no earlier version to roll back to"
     if all(_has_version(view, service, earlier) for service, earlier in updated):
         return "nothing more is needed: it was rolled back, and this issue ends once enough requests succeed"
-    last = next(reversed(_deploys(view, stack)), None)
+    deploys = _deploys(view, stack)
+    if any(deploy.id == release.id and deploy.run is not None and deploy.run.pruned for deploy in deploys):
+        return "deploy the earlier Compose file again, since a rollback does not bring back the services it removed"
+    last = next(reversed(deploys), None)
     is_current = all(service.spec_version == earlier + 1 for service, earlier in updated)
     if is_current and last is not None and last.id == release.id and not last.is_undone:
         return f"run `swarmpy stack rollback {stack}`"

@@ -146,6 +146,15 @@ async def test_an_update_without_a_deploy_is_a_release_and_halving_its_errors_en
 
 
 @scenario
+async def test_no_rollback_is_advised_after_a_deploy_that_removed_a_service(world):
+    site = await Site.start(world, {1: 0, 2: 0.3})
+    await site.app.deploy(*release(1), service("cache", 1))
+    await world.cluster.wait(120)
+    await site.app.start(*release(2), prune=True)
+    assert "deploy the earlier Compose file again" in (await site.first_issue(300)).fix
+
+
+@scenario
 async def test_nothing_is_stored_before_an_upgrade_is_finalized(world):
     site = await Site.start(world, {1: 0, 2: 0.3})
     async with world.without_protections():
