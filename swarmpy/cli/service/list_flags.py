@@ -261,7 +261,7 @@ def _strip_whitespace(expression: str) -> str:
 def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, removed: str) -> tuple[PortSpec, ...]:
     """Return the updated ports. An added port replaces one with the same published port or auto-assigned target.
 
-    Conflicts between two added ports are left to spec validation.
+    It inherits that port's `allow` list, unless it has one. Conflicts between added ports are left to spec validation.
     """
     ports = list(current)
     if removed:
@@ -275,7 +275,13 @@ def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, rem
             (*flags.parse_items(f"publish{added}", parse_publish), *flags.parse_items(f"expose{added}", parse_expose))
         )
     )
+    new = tuple(_with_sources(port, ports) for port in new)
     return deduplicate_ports((*(old for old in ports if not any(_ports_conflict(old, port) for port in new)), *new))
+
+
+def _with_sources(port: PortSpec, current: Iterable[PortSpec]) -> PortSpec:
+    lists = (old.allow for old in current if old.allow and _ports_conflict(old, port))
+    return msgspec.structs.replace(port, allow=port.allow or next(lists, ()))
 
 
 def _is_target(port: PortSpec, target: int, transport: Transport, *, publish: bool) -> bool:

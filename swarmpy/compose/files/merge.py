@@ -43,7 +43,7 @@ _REPLACED_PATHS: Final = frozenset(
     }
 )
 
-_PORT_OPTIONS: Final = ("mode", "name", "proxy-protocol")
+_PORT_OPTIONS: Final = ("mode", "name", "proxy-protocol", "allow")
 
 
 def merge(*documents: YamlNode) -> YamlNode:

@@ -27,7 +27,7 @@ _NAMED_SECTIONS: Final = ("services", "networks", "volumes", "secrets", "configs
 
 def find_misplaced_keys(document: YamlNode) -> Iterator[StackDiagnostic]:
     """Yield a warning for each ignored key that was probably meant as one of ours, or an error if it is a near miss
-    of `x-swarmpy` with our settings below it, or of a port's `x-allow`.
+    of `x-swarmpy` with our settings below it, or a misspelled or misplaced `x-allow`.
 
     `document` must come straight from the parser, since later steps forget its anchors.
     """
@@ -44,6 +44,10 @@ def _find(node: YamlNode, path: tuple[str, ...]) -> Iterator[StackDiagnostic]:
     service = ".".join(path[:2]) if len(path) >= 2 and path[0] == "services" else ""
     is_valid_level = not path or ".".join(path) == service
     for name, child in node.value.items():
+        if name == _ALLOW and service and is_valid_level and not child.defines_anchor:
+            fix = f"put it in an entry of `ports`, as in `{{target: 80, published: 8080, {_ALLOW}: [private]}}`"
+            yield StackDiagnostic(child.location, f"{service}.{name}", f"would leave the ports unrestricted: {fix}")
+            continue
         if not child.defines_anchor and (fix := _near_miss_fix(name, path)):
             is_refused = _ALLOW in _expected_keys(path) and _similarity(name, _ALLOW) >= _MIN_WORD_SIMILARITY
             verb = "would leave the port unrestricted" if is_refused else "is ignored"

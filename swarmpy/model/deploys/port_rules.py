@@ -78,13 +78,15 @@ def rules_after_rollback(rules: PortRules | None, restored_version: int) -> Port
 
 def served_ports(service: Service) -> tuple[ServicePort, ...]:
     """Return the service's allocated ports, each with the `allow` list that nodes enforce."""
-    rules = service.port_rules
+    rules, chosen = service.port_rules, {port.published for port in service.spec.endpoint.ports}
 
     def served(port: ServicePort) -> ServicePort:
         is_published = port.published or port.mode is PublishMode.HOST
         if rules is None or port.allow or not (is_published and exposes_database(port)):
             return port
-        if is_left_open(rules, port) or is_left_open(rules, replace(port, published=0)):
+        if is_left_open(rules, port) or (
+            port.published not in chosen and is_left_open(rules, replace(port, published=0))
+        ):
             return replace(port, allow=(ANY,)) if rules.is_adopted else port
         return replace(port, allow=CLOSED_BY_DEFAULT)
 

@@ -88,10 +88,11 @@ async def test_an_open_port_stays_open_with_an_issue_until_the_user_chooses(port
         assert sources(await harness.update(service, spec(port))) == CLOSED_BY_DEFAULT
 
 
-async def test_a_further_port_of_an_old_service_is_new():
+@pytest.mark.parametrize("old", ["5432:5432", "5432"])
+async def test_a_further_port_of_an_old_service_is_new(old):
     async with api() as harness:
-        service = await from_last_release(harness, "5432:5432")
-        assert sources(await harness.update(service, spec("15432:5432", "5432:5432"))) == CLOSED_BY_DEFAULT
+        service = await from_last_release(harness, old)
+        assert sources(await harness.update(service, spec("15432:5432", old))) == CLOSED_BY_DEFAULT
 
 
 @pytest.mark.parametrize(

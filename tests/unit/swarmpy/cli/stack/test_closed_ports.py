@@ -34,3 +34,18 @@ async def test_a_list_that_would_not_work_is_refused(project, keys, message):
     project.write(STACK % f"{{target: 80, published: 80, {keys}}}")
     assert message in await deploy(project, status=1)
     assert not project.specs
+
+
+async def test_a_list_beside_the_ports_is_refused(project):
+    project.write("services: {web: {image: web, ports: ['80:80'], x-allow: [private]}}")
+    assert "would leave the ports unrestricted: put it in an entry of `ports`" in await deploy(project, status=1)
+    assert not project.specs
+
+
+async def test_an_update_of_a_port_keeps_its_list_unless_it_has_one(project):
+    project.write(STACK % "{target: 80, published: 8080, x-allow: [private]}")
+    await deploy(project)
+    for port, allow in (("8080:9000", ("private",)), ("8080:9000,allow=any", ("any",))):
+        await project.run(f"service update --detach --publish-add {port} shop_db")
+        ((updated,),) = (spec.endpoint.ports for spec in project.specs.values())
+        assert (updated.target, updated.allow) == (9000, allow)
