@@ -13,7 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.spec.payloads import archives, split_payload_id
 from swarmpy.model.spec.service_spec import ContainerSpec
@@ -77,6 +77,11 @@ class QuoteMasker:
         return status
 
     def _mask_error(self, view: StoreView, task: Task, ended: TaskStatus | LocalRestarts) -> str:
+        if ended.reason in (
+            Reason.COMMAND_NOT_FOUND,
+            Reason.COMMAND_NOT_EXECUTABLE,
+        ):  # the name may have arguments
+            return ValueMasker(find_passwords(ended.error)).mask(ended.error)
         has_exited = ended.exit_code is not None and ended.reason != Reason.OUT_OF_MEMORY
         if not has_exited and ended.reason != Reason.UNHEALTHY:
             return ended.error
@@ -96,7 +101,13 @@ def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
     if error.reason is not Reason.COMMAND_FAILED or not output:
         return error.message
     task = view.get(TASKS, task_id)
-    return outcome + separator + (HIDDEN if task is None else QuoteMasker().mask(view, task, output))
+    if task is None:
+        return outcome + separator + HIDDEN
+    service = view.get(SERVICES, task.service_id)
+    if service is not None and (backup := service.spec.backup) is not None:
+        lines = _command_lines(backup.dump_command, backup.restore_command)
+        output = ValueMasker(password for line in lines for password in find_passwords(line)).mask(output)
+    return outcome + separator + QuoteMasker().mask(view, task, output)
 
 
 def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> ValueMasker | None:
@@ -130,9 +141,7 @@ def sent_texts(view: StoreView, container: ContainerSpec) -> Iterator[str]:
 def _texts_with_passwords(view: StoreView, container: ContainerSpec) -> Iterator[str]:
     """Yield a container's command lines, and the text of its configs up to `_MAX_ARCHIVED_BYTES` in all."""
     checks = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
-    for words in ((*container.command, *container.args), *checks):
-        lines = (shlex.join(words), *(word for word in words if " " in word))  # such a word may be a shell's script
-        yield from (f"$ {line}" for line in lines)  # the first word is a program, not the name of a setting
+    yield from _command_lines((*container.command, *container.args), *checks)
     capacity_bytes = _MAX_ARCHIVED_BYTES
     for reference in container.configs:
         config, former = (
@@ -142,6 +151,12 @@ def _texts_with_passwords(view: StoreView, container: ContainerSpec) -> Iterator
         data = former.data if former is not None else config.spec.data if config is not None else b""
         yield data[:capacity_bytes].decode(errors="replace")
         capacity_bytes = max(0, capacity_bytes - len(data))
+
+
+def _command_lines(*commands: tuple[str, ...]) -> Iterator[str]:
+    for words in commands:
+        lines = (shlex.join(words), *(word for word in words if " " in word))  # such a word may be a shell's script
+        yield from (f"$ {line}" for line in lines)  # the first word is a program, not the name of a setting
 
 
 def _small_archive(data: bytes, max_bytes: int) -> list[TreeEntry]:

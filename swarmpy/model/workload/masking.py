@@ -40,9 +40,10 @@ _NAMED_VALUE: Final = re.compile(
 )
 """A value after a flag, after a name and `=` or `:`, or after the first word of a line."""
 _CLIENT_PASSWORD: Final = re.compile(
-    rf"(?:(?:mysql|mariadb).{{0,256}}? -p|(?:redis|valkey)-cli.{{0,256}}? -a | (?:-u|--user) [^\s:]{{1,64}}:){_WORD}"
+    r"(?:(?:mysql|mariadb).{0,256}? -p|(?:redis|valkey)-cli.{0,256}? -a |mongo.{0,256}? -p |sqlcmd.{0,256}? -P "
+    rf"| (?:-u|--user) [^\s:]{{1,64}}:|: Bearer ){_WORD}"
 )
-"""The short flags with which common clients take a password."""
+"""The short flags with which common clients take a password, and the HTTP header with a token."""
 _SWITCH_VALUES: Final = frozenset({"true", "false", "yes", "no", "on", "off", "none", "null", "0", "1", "{", "["})
 _PATH_WORD: Final = re.compile(r"[A-Z]?[a-z]{0,15}[0-9]{0,2}")
 _PLACEHOLDER: Final = re.compile(r"\{\{[^{}]{0,256}\}\}")

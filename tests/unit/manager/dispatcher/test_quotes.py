@@ -6,17 +6,20 @@ import os
 
 import pytest
 
+from swarmpy.errors import precondition
 from swarmpy.manager.api.payloads import encrypt_if_secret, seal
 from swarmpy.manager.dispatcher.statuses import TaskStatusBatch, TaskStatusReport, TaskStatusWriter
-from swarmpy.manager.store.tables import CLUSTERS, PAYLOADS, SECRETS, SERVICE_VERSIONS, TASKS
+from swarmpy.manager.policy.quotes import masked_message
+from swarmpy.manager.store.tables import CLUSTERS, PAYLOADS, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.payloads import Payload
 from swarmpy.model.spec.secret import Secret, SecretSpec
-from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, TaskSpec
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, ServiceSpec, TaskSpec
 from swarmpy.model.states import TaskState
-from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
@@ -71,3 +74,24 @@ async def test_the_check_of_a_starting_task_and_its_previous_run_are_masked(reas
     status = TaskStatus(TaskState.STARTING, not_ready_reason="-p topsecret", reason=reason, local_restarts=history)
     task = await stored(status)
     assert (task.not_ready_reason, task.local_restarts.error) == ("-p <hidden>", "unhealthy: <hidden>")
+
+
+@pytest.mark.parametrize("reason", [Reason.COMMAND_NOT_FOUND, Reason.COMMAND_NOT_EXECUTABLE])
+async def test_a_command_line_that_was_taken_for_a_programs_name_is_masked(reason):
+    error = "command not found: 'memory --requirepass %s' is not in the container's PATH"
+    task = await stored(TaskStatus(TaskState.FAILED, error=error % "hunter22", reason=reason))
+    assert task.error == error % "<hidden>"
+
+
+async def test_the_passwords_in_the_backup_commands_are_masked():
+    policy = BackupPolicy(dump_command=("dump", "--password", "hunter22"), restore_command=("mysql", "-pswordfish"))
+
+    def set_up(tx):
+        tx.create(SERVICES, Service(id="s", spec=ServiceSpec(name="web", backup=policy)))
+        tx.create(SERVICE_VERSIONS, ServiceVersion("s.1", "s", 1, "web", TaskSpec()))
+        tx.create(TASKS, Task(id="t", service_id="s", spec_version=1, slot=1))
+
+    async with running_store() as store:
+        await store.update(set_up)
+        error = precondition("the dump command exited with code 2: bad hunter22 swordfish", Reason.COMMAND_FAILED)
+        assert masked_message(store.view(), "t", error).endswith("code 2: bad <hidden> <hidden>")
