@@ -54,9 +54,12 @@ def _check_range(text: str, pools: tuple[str, ...]) -> Iterator[Problem]:
 
 
 def find_overlap(address_range: str, taken: Mapping[str, str]) -> str:
-    """Return the description of the first subnet or address in `taken` that overlaps a range; empty if none does."""
-    own = parse_range(address_range)
-    return next((what for text, what in taken.items() if own and ranges_overlap(own, parse_range(text))), "")
+    """Return the description of the first subnet or address in `taken` that overlaps a range; empty if none does.
+
+    A /1 does not count: a VPN replaces the default route with two of them.
+    """
+    own, subnets = parse_range(address_range), (text for text in taken if not text.endswith("/1"))
+    return next((taken[text] for text in subnets if own and ranges_overlap(own, parse_range(text))), "")
 
 
 def with_free_range(mesh: MeshSpec, taken: Mapping[str, str]) -> MeshSpec:
