@@ -63,7 +63,9 @@ def with_secret_variables(
             diagnostics.error(node, f"{path}.{key}", f"{message} {_TEXT_MAY_BE_IN_USE}")
         elif short in declared or variable not in nodes:
             origin = "another variable" if variable in nodes else "an env file"
-            fix = f"write `{variable}: {text}` in environment{'' if short in declared else ', and declare the secret'}"
+            fix = f"write `{variable}: {text}` in environment"
+            if short not in declared:
+                fix += f", and declare the secret; or `{variable}: ${{{variable}:-{text}}}` there to pass that text"
             message = f"{variable} would get the text {text} from {origin}, not the secret: {fix}."
             diagnostics.error(node, f"{path}.{key}", f"{message} {_TEXT_MAY_BE_IN_USE}")
     for variable, _, text in (entry.partition("=") for entry in container.env):

@@ -172,6 +172,14 @@ async def test_a_reference_that_would_stay_text_is_refused(shop, web, error):
     assert error in printed and "a database may have that text as its password" in printed
 
 
+async def test_the_edit_for_an_applications_own_reference_works(shop):
+    write_files(shop.root, {".env": "URL=secret://vault"})
+    shop.declare("env_file: .env", "db: {content: x}")
+    assert "`URL: ${URL:-secret://vault}` there to pass that text" in await shop.run(DEPLOY, status=1)
+    shop.declare("env_file: .env, environment: {URL: '${URL:-secret://vault}'}", "db: {content: x}")
+    await shop.run(DEPLOY)
+
+
 async def test_the_edit_for_a_reference_in_an_env_file_works(shop):
     write_files(shop.root, {".env": "URL=secret://db"})
     shop.declare("env_file: .env, environment: {URL: 'secret://db'}", "db: {content: x}")
