@@ -73,11 +73,8 @@ def port_notes(view: StoreView, service: Service | None, spec: ServiceSpec, *, h
         if service is None and rules.is_adopted:
             yield f"{subject} stays open to public clients, as under Docker: to close it, {edit(port, 'private')}"
         elif port not in known and not is_left_open(rules, port):
-            yield (
-                f"{subject} is closed to public clients; other services need no published port. To connect, use "
-                f"`swarmpy service port-forward`. To open it to an address, or to `any`, "
-                f"{edit(port, 'ADDRESS')}"
-            )
+            yield f"{subject} is closed to public clients: connect with `swarmpy service port-forward`"
+            yield f"to open that port to an address, or to `any`, {edit(port, 'ADDRESS')}"
     if (
         service
         and rules.masked_since

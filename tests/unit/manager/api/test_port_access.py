@@ -64,7 +64,7 @@ async def from_last_release(harness, *ports):
 )
 async def test_a_new_database_port_is_closed_with_a_note(port, expected):
     async with api() as harness:
-        assert len(notes(harness, None, spec(port))) == (expected == CLOSED_BY_DEFAULT)
+        assert len(notes(harness, None, spec(port))) == (2 if expected == CLOSED_BY_DEFAULT else 0)
         service = await harness.create(spec(port))
         assert (sources(service), service.masks_clients, issues(harness)) == (expected, True, [])
         assert notes(harness, service, spec(port, command="next")) == []
