@@ -177,9 +177,11 @@ async def test_system_calls_fail_alike_under_both(worker: RigWorker, tmp_path: P
 async def test_runc_creates_what_crun_cannot(worker: RigWorker, tmp_path: Path, failure: str) -> None:
     write_crun(tmp_path / "crun", f'case "$*" in *" create "*) {failure} ;; esac')
     task_ids = [f"task{next(NUMBERS)}" for _ in range(3)]
-    outputs = await asyncio.gather(*(worker.run_to_completion(task(one, ("echo", "hello"))) for one in task_ids))
+    outputs = await asyncio.gather(
+        *(worker.run_to_completion(task(task_id, ("echo", "hello"))) for task_id in task_ids)
+    )
     assert set(outputs) == {"hello\n"}
-    assert {await runtime_of(worker, one) for one in task_ids} == {"runc"}
+    assert {await runtime_of(worker, task_id) for task_id in task_ids} == {"runc"}
 
 
 async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path: Path) -> None:
