@@ -53,7 +53,9 @@ async def test_adopt_recreates_docker_swarm_objects(tmp_path: Path) -> None:
         assert "swarmpy secret create key FILE" in made.out
         assert "swarmpy volume create rows; cp -a" in made.out
         assert f"after they join:\n  {there}\n" in made.out
-        assert made.out.endswith("until they are removed or scaled to 0: 8080\n")
+        *_, held, masked = made.out.split("\n\n")
+        assert held.endswith("until they are removed or scaled to 0: 8080")
+        assert masked == "Public clients of ingress ports can appear to tasks as 192.88.99.1, and not as a node.\n"
         (tmp_path / "key").write_text("text")
         await node.cli("secret", "create", "key", str(tmp_path / "key"))
         again = await node.cli("swarm", "adopt", "--host", host, "--with-volumes")
