@@ -365,7 +365,8 @@ async def test_another_local_server_gets_a_useless_cookie(site, page):
 
     async def remember(request):
         cookies.append(request.headers.get("Cookie", ""))
-        return web.Response(text="another program")
+        # Without an icon, the browser would request one, perhaps after this server has stopped.
+        return web.Response(text='<link rel="icon" href="data:,">another program', content_type="text/html")
 
     async with RawTestServer(remember) as other, aiohttp.ClientSession(site.url) as http:
         await page.goto(f"{site.url}/configs/settings")
@@ -375,8 +376,8 @@ async def test_another_local_server_gets_a_useless_cookie(site, page):
         assert await page.evaluate("localStorage.length") == 0
         async with http.get("/configs/settings", headers={"Cookie": cookies[0]}) as response:
             assert "hunter2" not in await response.text()
-    await page.go_back()
-    await expect(page.locator("main")).to_contain_text("hunter2")
+        await page.go_back()
+        await expect(page.locator("main")).to_contain_text("hunter2")
 
 
 async def test_policy_blocks_inline_scripts(site, page):
