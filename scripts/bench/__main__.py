@@ -58,6 +58,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "build": {"busybox": "busybox-static", "buildah": "buildah"},
     "deploy": {"busybox": "busybox-static", "buildah": "buildah", "docker-registry": "docker-registry"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
+    "features": {"busybox": "busybox-static", "buildah": "buildah", "restic": "restic"},
     "growth": {"busybox": "busybox-static"},
     "handover": {"wrk": "wrk", "haproxy": "haproxy"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},

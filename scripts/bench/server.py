@@ -187,6 +187,7 @@ async def measure_round(side: str, stacks: int, window_s: float) -> tuple[str, d
     names = [f"app{number}" for number in range(stacks)]
     with servers.new_machine() as machine:
         async with servers.running(SIDES[side](machine.directory, machine.location)) as server:
+            await server.start_proxy()
             results = {"deploy": await deploy(server, names, _HTTP_CHECK if side == "http" else _COMMAND_CHECK)}
             await asyncio.sleep(SETTLE_S)
             results |= await measure_steady_state(machine, window_s)

@@ -46,7 +46,10 @@ class Server(Protocol):
         """The command that talks to this server, without a subcommand."""
 
     async def set_up(self) -> None:
-        """Boot the server for the first time, create the swarm and its proxy, and load `IMAGE`."""
+        """Boot the server for the first time, create the swarm, and load `IMAGE`."""
+
+    async def start_proxy(self) -> None:
+        """Start what serves the routes."""
 
     def add_route(self, stack: dict[str, Any], host: str) -> None:
         """Change a stack file so that HTTPS requests for `host` reach port 80 of its service `web`."""
@@ -94,6 +97,9 @@ class SwarmpyServer:
         await run(self, "swarm", "init", "--mesh=false")  # one node sends nothing through it, and needs no WireGuard
         await _load(self, IMAGE)
 
+    async def start_proxy(self) -> None:
+        """A node starts its HAProxy for the first route."""
+
     def add_route(self, stack: dict[str, Any], host: str) -> None:
         stack["services"]["web"]["x-swarmpy"] = {"routes": [f"{host}:80,tls=internal"]}
 
@@ -124,6 +130,8 @@ class DockerServer:
         self._daemon.api.close()
         await run(self, "swarm", "init", "--advertise-addr", self.location.address)
         await _load(self, IMAGE)
+
+    async def start_proxy(self) -> None:
         traefik = await asyncio.to_thread(Path(shutil.which("traefik") or "traefik").read_bytes)
         await _load(self, _TRAEFIK_IMAGE, Entry("bin/traefik", traefik, 0o755))
         await run(self, "network", "create", "--driver=overlay", _PROXY_NETWORK)

@@ -1,0 +1,1 @@
+"""The cases of the `features` benchmark, in groups, and their harness."""
