@@ -6,12 +6,15 @@
 Options such as `--rounds 3` are passed to the benchmark; `python -m scripts.bench NAME --help` lists them. A benchmark
 is skipped if a program that it needs is missing, and the packages to install are listed. The exit status is 1 if a
 benchmark failed.
+
+If crun is installed, both sides of a comparison get cgroups that it accepts; see `scripts/with_crun.sh`.
 """
 
 from __future__ import annotations
 
 import itertools
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -117,7 +120,8 @@ def install_advice(packages: Collection[str]) -> str:
 def run(name: str, options: Sequence[str], environ: Mapping[str, str] | None = None) -> tuple[bool, list[str]]:
     """Run one benchmark and echo its output. Return whether it succeeded, and its result lines."""
     results: list[str] = []
-    command = [sys.executable, "-u", "-m", f"scripts.bench.{name}", *options]
+    with_crun = [str(HERE.parent / "with_crun.sh")] if os.geteuid() == 0 and shutil.which("crun") else []
+    command = [*with_crun, sys.executable, "-u", "-m", f"scripts.bench.{name}", *options]
     with subprocess.Popen(command, cwd=HERE.parent.parent, env=environ, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None, "it is a pipe"
         for line in process.stdout:

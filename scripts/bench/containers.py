@@ -25,7 +25,6 @@ from scripts.bench.dockers import (
     DockerSwarm,
     default_runtimes,
     docker_unavailable_reason,
-    peer_source,
 )
 from scripts.bench.idle import memory_mb
 from scripts.bench.report import format_cell, median, print_table, report
@@ -45,16 +44,6 @@ SCRIPT: Final = "trap 'exit 0' TERM; sleep 3600 & wait"
 COMMAND: Final = ("/bin/sh", "-c", SCRIPT)
 REMOVE_REPLICAS: Final = 50
 UPDATE_REPLICAS: Final = 10
-TARGETS: Final = {
-    "create 1": 0.2,
-    "create 10": 0.5,
-    "create 100": 4.0,
-    "MB with 100": 150.0,
-    "remove 50": 1.5,
-    "update 10": 4.0,
-}
-DOCKER_S: Final = {"create 1": 0.44, "create 10": 1.37, "create 100": 11.05, "remove 50": 4.8, "update 10": 16.3}
-"""Recorded for Docker Swarm 20.10.24 on 2 cores; used if Docker is not measured in this run."""
 TIMEOUT_S: Final = 120.0
 SETTLE_S: Final = 1.0
 MAX_SETTLE_WINDOWS: Final = 30
@@ -255,18 +244,18 @@ async def measure_docker(sizes: list[int], rounds: int, *, overlay: bool, only_c
 
 async def measure(sizes: list[int], rounds: int, runtime: str, *, overlay: bool, only_create: bool) -> None:
     runtimes, ours = await measure_swarmpy(sizes, rounds, runtime, overlay=overlay, only_create=only_create)
-    reason = docker_unavailable_reason()
-    theirs = await measure_docker(sizes, rounds, overlay=overlay, only_create=only_create) if reason is None else []
+    if reason := docker_unavailable_reason():
+        print(f"Docker is skipped: {reason}")
+    theirs = [] if reason else await measure_docker(sizes, rounds, overlay=overlay, only_create=only_create)
     rows = []
     for what in ours[0]:
-        taken = [row[what] for row in ours]
-        peer = median([row[what] for row in theirs]) if theirs else DOCKER_S.get(what)
-        rows.append((what, median(taken), " ".join(map(format_cell, taken)), TARGETS.get(what), peer))
+        taken, peers = [row[what] for row in ours], [row[what] for row in theirs]
+        cells = [" ".join(map(format_cell, values)) for values in (taken, peers)]
+        rows.append((what, median(taken), cells[0], median(peers) if peers else None, cells[1]))
     where = "overlay" if overlay else "containers"
-    print_table([f"{where}, s", "median", "rounds", "target", "Docker Swarm"], rows)
-    for what, value, _, _, peer in rows:
-        unit = "MB" if what.startswith("MB") else "s"
-        report(f"{where}_{what.replace(' ', '_')}", value, peer, unit, **runtimes, **peer_source(reason))
+    print_table([f"{where}, s", "median", "rounds", "Docker Swarm", "rounds"], rows)
+    for what, value, _, peer, _ in rows:
+        report(f"{where}_{what.replace(' ', '_')}", value, peer, "MB" if what.startswith("MB") else "s", **runtimes)
 
 
 def main() -> int:

@@ -31,8 +31,6 @@ _LOADER_DIRECTORIES: Final = tuple(filter(os.path.exists, ("/lib", "/lib64")))
 """Traefik's program needs the machine's dynamic loader."""
 _BOOT: Final = 'mount --make-rprivate /proc; mount --bind "$0" /proc/sys/kernel/random/boot_id; exec "$@"'
 """Gives a mount namespace the boot ID in the file `$0`."""
-_SAME_CGROUPS: Final = (str(Path(__file__).parents[1] / "with_crun.sh"),) if shutil.which("crun") else ()
-"""Gives both sides cgroups that crun accepts."""
 
 
 class Server(Protocol):
@@ -78,7 +76,7 @@ class SwarmpyServer:
     def __init__(self, directory: Path, location: NodeLocation, runtime: str = "") -> None:
         self.directory, self.location, self._runtime = directory, location, runtime
         self._boot_id = directory.with_name("boot-id")
-        wrap = (*_SAME_CGROUPS, "unshare", "--mount", "--propagation=unchanged", "sh", "-ec", _BOOT, str(self._boot_id))
+        wrap = ("unshare", "--mount", "--propagation=unchanged", "sh", "-ec", _BOOT, str(self._boot_id))
         options, log = (*STOP_TASKS, "--containerd", ""), directory.with_name("log")
         self.node = Node("server", location, directory / "state", log_path=log, options=options, wrap=wrap)
 
@@ -118,7 +116,7 @@ class DockerServer:
     def __init__(self, directory: Path, location: NodeLocation, runtime: str = "") -> None:
         self.directory, self.location = directory, location
         options = (f"--add-runtime={runtime}={shutil.which(runtime)}", f"--default-runtime={runtime}")
-        self._daemon = DockerDaemon(directory / "state", location, options if runtime else (), _SAME_CGROUPS)
+        self._daemon = DockerDaemon(directory / "state", location, options if runtime else ())
 
     @property
     def cli(self) -> tuple[str, ...]:

@@ -18,19 +18,20 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.containers import SETTLE_S, SwarmDriver, prepare_docker, prepare_swarmpy
-from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason, peer_source
+from scripts.bench.dockers import DockerSwarm, docker_unavailable_reason
 from scripts.bench.report import median, print_table, report
 from scripts.cluster import Cluster, until
 from swarmpy.linux import proc
 
-INIT_LABEL: Final = "runc init (container cgroup)"
-RUNTIME_LABEL: Final = "containerd, shim and runc"
-TARGET_MS: Final = 60.0
-_CGROUP_ROOTS: Final = (Path("/sys/fs/cgroup/unified"), Path("/sys/fs/cgroup"))
+INIT_LABEL: Final = "the runtime's init (container cgroup)"
+RUNTIME_LABEL: Final = "containerd, shim and runtime"
+_CGROUPS: Final = Path("/sys/fs/cgroup")
 
 
 def cgroup_cpu_ms(group: Path) -> float:
-    """Return the CPU time of a v2 cgroup and its descendants, or 0 if it does not exist."""
+    """Return the CPU time of a cgroup and its descendants, or 0 if it does not exist."""
+    with contextlib.suppress(FileNotFoundError):  # only cgroup v1 has this file
+        return int((group / "cpuacct.usage").read_text()) / 1e6
     with contextlib.suppress(FileNotFoundError):
         rows = dict(line.split() for line in (group / "cpu.stat").read_text().splitlines())
         return int(rows["usage_usec"]) / 1e3
@@ -129,7 +130,8 @@ def _container_cgroups(root: Path, container_ids: Iterable[str]) -> list[Path]:
 
 
 async def measure(root: Path, size: int, rounds: int) -> None:
-    reason = docker_unavailable_reason()
+    if reason := docker_unavailable_reason():
+        print(f"Docker is skipped: {reason}")
     async with AsyncExitStack() as stack:
         sides = [await start_swarmpy(stack, root), *([await start_docker(stack, root)] if reason is None else [])]
         for side in sides:
@@ -143,8 +145,8 @@ async def measure(root: Path, size: int, rounds: int) -> None:
     print_table(
         ["CPU time per container start", "ms", "share"], [(name, ms, f"{ms / total_ms:.0%}") for name, ms in rows]
     )
-    print_table(["", "ms", "target", "Docker Swarm"], [("all", total_ms, TARGET_MS, peer_ms)])
-    report("start_cost", total_ms, peer_ms, "ms", **peer_source(reason))
+    print_table(["", "ms", "Docker Swarm"], [("all", total_ms, peer_ms)])
+    report("start_cost", total_ms, peer_ms, "ms")
 
 
 def main() -> int:
@@ -152,10 +154,10 @@ def main() -> int:
     parser.add_argument("--containers", type=int, default=20)
     parser.add_argument("--rounds", type=int, default=3)
     args = parser.parse_args()
-    root = next((root for root in _CGROUP_ROOTS if (root / "cgroup.controllers").exists()), None)
-    if os.geteuid() != 0 or root is None:
-        print("skipped: needs root and cgroup v2")
+    if os.geteuid() != 0:
+        print("skipped: needs root")
         return 0
+    root = _CGROUPS if (_CGROUPS / "cgroup.controllers").exists() else (_CGROUPS / "cpuacct").resolve()
     asyncio.run(measure(root, args.containers, args.rounds))
     return 0
 
