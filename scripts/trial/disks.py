@@ -33,10 +33,10 @@ class Disk:
     image: Path
     directory: Path
 
-    def create(self) -> None:
+    def create(self, size_bytes: int = _SIZE_BYTES) -> None:
         """Mount a new, empty file system."""
         self.image.unlink(missing_ok=True)
-        subprocess.run(["mkfs.ext4", "-q", "-m0", self.image, f"{_SIZE_BYTES >> 10}k"], check=True, capture_output=True)
+        subprocess.run(["mkfs.ext4", "-q", "-m0", self.image, f"{size_bytes >> 10}k"], check=True, capture_output=True)
         self.mount()
         (self.directory / "lost+found").rmdir()
 

@@ -15,6 +15,7 @@ from scripts.bench import servers
 from scripts.bench.report import median, report
 from scripts.bench.servers import DockerServer, SwarmpyServer
 from scripts.cluster import Namespaces
+from scripts.trial.disks import Disk
 from swarmpy.worker.volume.mount_syscalls import unmount_below
 
 Action = Callable[[], Awaitable[object]]
@@ -85,11 +86,15 @@ class Bench:
 
 @contextlib.contextmanager
 def _shared_directory() -> Iterator[Path]:
-    """Yield a temporary directory that is a shared mount, as the root directory is under systemd."""
+    """Yield a new file system that is a shared mount, as the root directory is under systemd.
+
+    It has a journal, as a server's has. An ext4 without one creates files many times slower after deletions.
+    """
     with tempfile.TemporaryDirectory() as name:
-        (top := Path(name, "disk")).mkdir()
+        Disk(Path(name, "disk.img"), top := Path(name, "disk")).create(20 << 30)
         top.parent.chmod(0o711)
-        subprocess.run(("mount", "--bind", "--make-shared", top, top), check=True)
+        subprocess.run(("mount", "--make-shared", top), check=True)
+        subprocess.run(("mount", "-o", "remount,noinit_itable,nodiscard", top), check=True)  # no background writes
         try:
             for directory in ("ours/server", "docker/server", "scratch"):
                 (top / directory).mkdir(parents=True)
