@@ -15,10 +15,17 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from scripts.bench.dockers import docker_unavailable_reason
+from scripts.bench.feature_timing import containers, services
 from scripts.bench.feature_timing.harness import Bench, new_bench
 from scripts.bench.report import print_table
 
-GROUPS: Final[Mapping[str, Callable[[Bench], Awaitable[None]]]] = {}
+GROUPS: Final[Mapping[str, Callable[[Bench], Awaitable[None]]]] = {
+    "exec-cp": containers.exec_and_cp,
+    "containers": containers.containers,
+    "services": services.services,
+    "stacks": services.stacks,
+    "logs": services.logs,
+}
 
 
 async def measure(groups: Sequence[str], rounds: int) -> None:

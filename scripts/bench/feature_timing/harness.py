@@ -73,8 +73,11 @@ class Bench:
         medians_s = [median(column) for column in zip(*rounds, strict=True)]
         peer_s = medians_s.pop() if peer else None
         for interface, ours_s in zip(ours, medians_s, strict=True):
-            self.rows.append((work, interface, ours_s, peer[0] if peer else "", peer_s, peer_s and ours_s / peer_s))
-            report(f"{work}: {interface}", ours_s, peer_s, "s")
+            self.record(work, interface, ours_s, peer[0] if peer else "", peer_s)
+
+    def record(self, work: str, interface: str, ours_s: float, peer: str, peer_s: float | None) -> None:
+        self.rows.append((work, interface, ours_s, peer, peer_s, peer_s and ours_s / peer_s))
+        report(f"{work}: {interface}", ours_s, peer_s, "s")
 
     async def compare_commands(
         self, work: str, trial: Callable[[Sequence[str]], Trial], others: Mapping[str, Trial] | None = None
