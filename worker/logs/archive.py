@@ -220,7 +220,7 @@ def _read_record(directory: Path) -> KeptLog:
     If the record is missing or invalid, the log belongs to no service. It still expires, and admins can read it.
     """
     try:
-        record = _RECORD_DECODER.decode((directory / RECORD).read_bytes())
+        record = msgspec.json.decode((directory / RECORD).read_bytes(), type=KeptLog)
     except (FileNotFoundError, msgspec.DecodeError) as error:
         _log.warning("kept_log_record_lost", path=str(directory), error=str(error))
     else:
@@ -228,7 +228,3 @@ def _read_record(directory: Path) -> KeptLog:
             return replace(record, size_bytes=sum(path.stat().st_size for path in list_oldest_first(directory)))
     anonymous = KeptLog(TaskEnding(LoggedTask(directory.name), directory.stat().st_mtime))
     return _measure(directory, anonymous) or anonymous
-
-
-# Built at import, because msgspec can crash if two threads decode a struct type for the first time at once.
-_RECORD_DECODER = msgspec.json.Decoder(KeptLog)

@@ -54,7 +54,6 @@ def encode_json(
     """Encode lines and fragments of long lines in Docker's json-file format."""
     timestamp = text.format_time(at)[:-1] + "000Z"  # readers expect nanosecond precision
     name = _NAME[stream]
-    # `encode_lines` gets lists: msgspec 0.22 never frees the iterator of any other iterable.
     if not attributes:
         try:
             return _ENCODER.encode_lines([_JsonLogRow(piece.decode(), name, timestamp) for piece in pieces])

@@ -507,7 +507,7 @@ class VolumeStore:
         """
         path = self._root / name / _RECORD_FILE
         try:
-            return msgspec.structs.replace(_VOLUME_DECODER.decode(read_record(path)), name=name)
+            return msgspec.structs.replace(msgspec.json.decode(read_record(path), type=Volume), name=name)
         except FileNotFoundError:
             return None
         except (msgspec.DecodeError, OSError) as error:
@@ -528,7 +528,3 @@ def copy_metadata(directory: Path, like: Path) -> None:
     info = like.stat()
     os.chown(directory, info.st_uid, info.st_gid)
     shutil.copystat(like, directory)
-
-
-# Built at import, because msgspec can crash if two threads decode a struct type for the first time at once.
-_VOLUME_DECODER = msgspec.json.Decoder(Volume)

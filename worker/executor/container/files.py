@@ -183,7 +183,7 @@ class ContainerFiles:
     def history(self) -> FileHistory | None:
         """Return the history of the container's own files, or None if it is missing or unreadable."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
-            return _HISTORY_DECODER.decode(read_record(self.root / "history.json"))
+            return msgspec.json.decode(read_record(self.root / "history.json"), type=FileHistory)
         return None
 
     def start_period(self) -> StartPeriod:
@@ -198,7 +198,7 @@ class ContainerFiles:
     def attachment(self) -> Attachment | None:
         """Return the saved network attachment, or None if it is missing or unreadable."""
         with contextlib.suppress(OSError, msgspec.DecodeError):
-            return _ATTACHMENT_DECODER.decode(read_record(self.root / "attachment.json"))
+            return msgspec.json.decode(read_record(self.root / "attachment.json"), type=Attachment)
         return None
 
     def save_spec(self, spec: dict[str, Any]) -> None:
@@ -353,8 +353,3 @@ def _parse_host_entry(entry: str, node: str) -> tuple[str, tuple[str, ...]]:
             )
         address = node
     return address, (name,)
-
-
-# Built at import, because msgspec can crash if two threads decode a struct type for the first time at once.
-_HISTORY_DECODER = msgspec.json.Decoder(FileHistory)
-_ATTACHMENT_DECODER = msgspec.json.Decoder(Attachment)

@@ -94,7 +94,7 @@ def read_rescues(volumes: VolumeStore) -> list[Rescue]:
     found = []
     for path in volumes.directory().glob(f"*/{_RECORD_FILE}"):
         try:
-            rescue = _RESCUE_DECODER.decode(path.read_bytes())
+            rescue = msgspec.json.decode(path.read_bytes(), type=Rescue)
         except (FileNotFoundError, msgspec.DecodeError) as error:
             _log.warning("rescue_record_unreadable", path=str(path), error=str(error))
             continue
@@ -206,7 +206,3 @@ def _copy_file(source: Path, target: Path, info: os.stat_result) -> None:
 def _copy_owner_and_mode(directory: Path, info: os.stat_result) -> None:
     os.chown(directory, info.st_uid, info.st_gid)
     directory.chmod(stat.S_IMODE(info.st_mode))
-
-
-# Built at import, because msgspec can crash if two threads decode a struct type for the first time at once.
-_RESCUE_DECODER = msgspec.json.Decoder(Rescue)
