@@ -29,5 +29,7 @@ print(msgspec.json.decode(b'{"name": "a"}', type=Outer).name)
 
 def test_two_threads_can_decode_a_struct_type_for_the_first_time_at_once():
     """msgspec before 0.23 crashes here, as did a worker whose threads read its first volume together."""
-    done = subprocess.run([sys.executable, "-c", FIRST_DECODE_IN_TWO_THREADS], capture_output=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-c", FIRST_DECODE_IN_TWO_THREADS], capture_output=True, text=True, check=False
+    )
     assert (done.returncode, done.stdout.split()) == (0, ["b", "a"]), done.stderr
