@@ -28,7 +28,7 @@ from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.rebuild import rebuild
 from scripts.qualify.report import STAGES, Outcome, Report, events_outcome, soak_outcome
 from scripts.qualify.soak import soak
-from scripts.qualify.upgrade import upgrade
+from scripts.qualify.upgrade import last_release_stacks, upgrade
 from scripts.trial import images
 from scripts.trial.__main__ import EXIT_INTERRUPTED, require_programs
 from scripts.trial.deployment import TrialError
@@ -39,7 +39,7 @@ from swarmpy.provision.archive import ReleaseArchive
 from tests.support.installations import install_release
 
 _CLUSTER_STAGES: Final = frozenset({"upgrade", "soak", "events", "rebuild"})
-_EVENTS: Final = [event for event in EVENTS if event.name in ("mesh-conversion", "replace-manager")]
+_EVENTS: Final = [event for event in EVENTS if event.name == "replace-manager"]
 _PACKAGES: Final = {
     "soak": {"pebble": "pebble", "rsync": "rsync"},
     "rebuild": {"busybox": "busybox-static", "curl": "curl", "ssh": "openssh-client", "sshd": "openssh-server"},
@@ -108,8 +108,12 @@ async def _run_cluster(
         report.outcomes[stage] = outcome
         print(f"{stage}: {'; '.join(outcome.failures) or 'ok'}", flush=True)
 
-    async with InstalledHosts(first.path) as hosts, running_production(hosts, output) as production:
-        if "upgrade" in report.stages:
+    upgrades = "upgrade" in report.stages
+    async with (
+        InstalledHosts(first.path, mesh=not upgrades) as hosts,
+        running_production(hosts, output, stacks=last_release_stacks() if upgrades else images.EXAMPLE) as production,
+    ):
+        if upgrades:
             finish("upgrade", await upgrade(production, hosts, first, new, cli))
         if hosts.releases() != {new.directory_name}:
             raise TrialError("the hosts do not run the candidate")

@@ -19,8 +19,8 @@ class InstalledHosts(Hosts):
     Nothing stands in for systemd's restarts, so a swarmpyd that crashes stays down and fails the run.
     """
 
-    def __init__(self, archive: Path) -> None:
-        super().__init__()
+    def __init__(self, archive: Path, *, mesh: bool) -> None:
+        super().__init__(mesh=mesh)
         self.archive = archive
         """The release archive that is installed on a new host."""
         self._servers: list[Server] = []

@@ -12,9 +12,9 @@ from scripts.trial.events import Event
 
 STAGES: Final = {
     "archive": "build the release archive of this commit; the next four stages imply it",
-    "upgrade": "deploy the production on the last release, and upgrade it under load",
+    "upgrade": "deploy the production on the last release, upgrade it under load, and convert it to the mesh",
     "soak": "run random operations and faults on that cluster",
-    "events": "convert it to the mesh, and replace its managers under autolock, with power cuts",
+    "events": "replace its managers under autolock, with power cuts",
     "rebuild": "destroy all hosts, and rebuild the swarm with the guide's commands",
     "apps": "compare real applications under Docker Compose and under the checkout",
     "benchmarks": "compare the headline ratios with the last release's, and update docs/figures.md",

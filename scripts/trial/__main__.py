@@ -117,7 +117,7 @@ def _parse_args() -> argparse.Namespace:
     parser.add_argument(
         "events", nargs="*", metavar="EVENT", help="the events to run, in this order, but outages last (default: all)"
     )
-    parser.add_argument("--mesh", action="store_true", help="create the swarm with the mesh")
+    parser.add_argument("--no-mesh", dest="mesh", action="store_false", help="create the swarm without the mesh")
     parser.add_argument(
         "--max-outage", type=float, default=math.inf, metavar="SECONDS", help="shorten the longer outages to this"
     )

@@ -37,7 +37,7 @@ def new_boot_id(root: Path, node: Node) -> None:
 class Hosts(Cluster):
     """The trial's cluster. Use it with `async with`, inside `isolated_run`."""
 
-    def __init__(self, *, managers: int = 3, workers: int = 0, mesh: bool = False, sources: Path = ROOT) -> None:
+    def __init__(self, *, managers: int = 3, workers: int = 0, mesh: bool = True, sources: Path = ROOT) -> None:
         self._namespaces = Namespaces()
         super().__init__(
             managers=managers,

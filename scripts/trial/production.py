@@ -37,12 +37,16 @@ class Production(Deployment):
     commands and the clients inside the swarm, so no event takes it away alone; `spare_host` is the third.
     """
 
-    def __init__(self, hosts: Hosts, bucket: TargetAccess, output: Path, *, slowdown: float = 1.0) -> None:
+    def __init__(
+        self, hosts: Hosts, bucket: TargetAccess, output: Path, stacks: Path, *, slowdown: float = 1.0
+    ) -> None:
         super().__init__(hosts, output, slowdown=slowdown)
         self.bucket = bucket
         self.after_backups: list[AfterBackup] = []
         self._empty_starts: set[str] = set()
         self.data_host, self.control_host, self.spare_host = hosts.nodes
+        self.stacks = stacks
+        """The `examples/production` directory of the release that the hosts run."""
         self.shop_image = images.FIRST_IMAGE
         self.shop_overrides: tuple[Path, ...] = ()
         """Stack files that are merged into the shop's."""
@@ -109,7 +113,7 @@ class Production(Deployment):
     async def _deploy_stack(
         self, directory: str, name: str, settings: Mapping[str, str], *overrides: Path, check: bool = True
     ) -> Output:
-        files = (f"--compose-file={file}" for file in (images.EXAMPLE / directory / "compose.yaml", *overrides))
+        files = (f"--compose-file={file}" for file in (self.stacks / directory / "compose.yaml", *overrides))
         return await self.cli("stack", "deploy", "--resolve-image=never", *files, name, environ=settings, check=check)
 
     @contextlib.asynccontextmanager

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import Node
-from scripts.trial import accounting
+from scripts.trial import accounting, images
 from scripts.trial.accounting import Period, Result
 from scripts.trial.deployment import TrialError
 from scripts.trial.events import Event
@@ -31,11 +31,13 @@ async def run_trial(events: Sequence[Event], output: Path, results: list[Result]
 
 
 @contextlib.asynccontextmanager
-async def running_production(hosts: Hosts, output: Path, *, slowdown: float = 1.0) -> AsyncIterator[Production]:
+async def running_production(
+    hosts: Hosts, output: Path, *, stacks: Path = images.EXAMPLE, slowdown: float = 1.0
+) -> AsyncIterator[Production]:
     """Deploy the production on a new swarm, and yield it once it is healthy under load. Save its logs on exit."""
     (storage := hosts.root / "storage").mkdir()
     with s3_server(storage, hosts.storage) as bucket:
-        production = Production(hosts, bucket, output, slowdown=slowdown)
+        production = Production(hosts, bucket, output, stacks, slowdown=slowdown)
         try:
             print("Deploying the stacks.", flush=True)
             await production.deploy()

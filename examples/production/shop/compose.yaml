@@ -27,13 +27,20 @@ services:
       db: {condition: service_healthy}
     deploy:
       replicas: 3
-      update_config: {order: start-first, failure_action: rollback}
+      # With a writable directory, the default would be stop-first.
+      update_config: {order: start-first}
     x-swarmpy:
       volume_affinity: none
       before_update:
         command: python3 manage.py migrate
       routes:
-        - ${SHOP_HOST:-shop.internal}:8000,tls=internal
+        - host: ${SHOP_HOST:-shop.internal}
+          port: 8000
+          tls: internal
+          compress: true
+          rate_limit: 100/s
+          error_page: sorry.html
+          response_headers: {X-Content-Type-Options: nosniff, Server: null}
 
   worker:
     <<: *app
@@ -49,6 +56,7 @@ services:
       mode: replicated-job
     x-swarmpy:
       schedule: "0 3 * * *"
+      timeout: 1h
 
   db:
     <<: *base
@@ -73,7 +81,6 @@ services:
       start_period: 10m  # crash recovery must not be interrupted
       start_interval: 1s
     x-swarmpy:
-      volume_affinity: require
       backup:
         schedule: "0 2 * * *"
         # pg_dump leaves out the roles, whose passwords change.
@@ -93,7 +100,6 @@ services:
         # Next to the database, so that only one node's maintenance interrupts the shop.
         constraints: [service==db]
     x-swarmpy:
-      volume_affinity: require
       backup: {schedule: "0 2 * * *"}
 
 volumes:
@@ -101,6 +107,8 @@ volumes:
   redis:
 
 configs:
+  sorry.html:
+    file: sorry.html
   start-postgres.sh:
     file: start-postgres.sh
   start_redis.py:

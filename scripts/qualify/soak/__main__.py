@@ -74,7 +74,7 @@ def _parse_args() -> argparse.Namespace:
     )
     parser.add_argument("--seed", type=int, default=random.randrange(10**6), help="default: a random one")
     parser.add_argument("--minutes", type=float, default=60.0, help="for how long rounds are started (default: 60)")
-    parser.add_argument("--mesh", action="store_true", help="create the swarm with the mesh")
+    parser.add_argument("--no-mesh", dest="mesh", action="store_false", help="create the swarm without the mesh")
     names = [action.name for action in ACTIONS]
     parser.add_argument("--only", nargs="+", choices=names, metavar="ACTION", help=f"draw only from: {' '.join(names)}")
     parser.add_argument("--plant", choices=BUGS, help="plant a bug in a copy of the sources, and run until it is found")

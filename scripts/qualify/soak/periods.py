@@ -8,8 +8,11 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Final
 
+import yaml
+
 from scripts.cluster.node import NodeLocation
-from scripts.trial.production import SHOP_HOST, Production
+from scripts.trial.images import EXAMPLE
+from scripts.trial.production import Production
 from swarmpy.model.validate.cluster import MIN_CERT_EXPIRY_S
 from tests.support.backup_servers import write_certificates
 from tests.support.pebble import running
@@ -58,7 +61,8 @@ async def _override_shop(production: Production, *files: Path) -> None:
 
 def _write_override(directory: Path) -> Path:
     backed_up = {"x-swarmpy": {"backup": {"schedule": _SCHEDULE, "keep": _BACKUP_KEEP}}}
-    web = {"x-swarmpy": {"routes": [f"{SHOP_HOST}:8000,tls=internal", f"{ACME_HOST}:8000"]}}
+    shop = yaml.safe_load((EXAMPLE / "shop" / "compose.yaml").read_text())
+    web = {"x-swarmpy": {"routes": [*shop["services"]["web"]["x-swarmpy"]["routes"], f"{ACME_HOST}:8000"]}}
     path = directory / "shop.yaml"
     path.write_text(json.dumps({"services": {"web": web, "db": backed_up, "redis": backed_up}}))
     return path
