@@ -27,11 +27,20 @@ async def use_token(node: Node) -> None:
     await node.cli("swarm", "update", "--user-port", str(USER_PORT))
     token = (await node.cli("token", "create", "--role", "viewer", "--stack", "shop", "used")).out.strip()
     await until_listening(node, node.address, USER_PORT)
-    command = [*node.location.nsenter, sys.executable, "-m", "swarmpy", "service", "ls"]
-    environ = {**node.environ, "SWARMPY_HOST": node.address, "SWARMPY_TOKEN": token}
-    await asyncio.to_thread(subprocess.run, command, env=environ, check=True, stdout=subprocess.DEVNULL)
+    await run_with_token(node, token, "service", "ls")
 
     async def is_recorded() -> bool:
         return any(token.last_used_at for token in await node.client.tokens.list())
 
     await until(is_recorded, what="the token's use is stored")
+
+
+async def create_deployer_token(node: Node, stack: str) -> str:
+    return (await node.cli("token", "create", "--role", "deployer", "--stack", stack, f"{stack}-agent")).out.strip()
+
+
+async def run_with_token(node: Node, token: str, *arguments: str) -> None:
+    """Run a command through the user port, which `use_token` opens."""
+    command = [*node.location.nsenter, sys.executable, "-m", "swarmpy", *arguments]
+    environ = {**node.environ, "SWARMPY_HOST": node.address, "SWARMPY_TOKEN": token}
+    await asyncio.to_thread(subprocess.run, command, env=environ, check=True, stdout=subprocess.DEVNULL)

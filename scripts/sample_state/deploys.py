@@ -7,8 +7,10 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-from scripts.cluster import Node, until
+from scripts.cluster import Cluster, Node, until
+from scripts.sample_state.access import create_deployer_token, run_with_token
 from swarmpy.model.deploys import adoption
+from tests.support.managers import wait_for_tasks
 
 PROJECT_FILE: Final = """\
 services:
@@ -19,6 +21,14 @@ services:
     configs: [settings]
     deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 configs: {settings: {file: ./pages/index.html}}
+"""
+PHOTOS_FILE: Final = """\
+services:
+  app:
+    image: pause:1
+    stop_signal: SIGKILL
+    volumes: ["./pages:/pages"]
+    deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 """
 DIRECTORIES_FILE: Final = """\
 services:
@@ -131,6 +141,15 @@ async def deploy_project(node: Node, root: Path) -> None:
     await node.cli(*deploy, environ={"VERSION": "1"})
     await node.cli(*deploy, "--allow-regressions", "pages", environ={"VERSION": "2"})
     await node.cli("stack", "rollback", "site")
+
+
+async def send_directory(cluster: Cluster) -> None:
+    """Send a directory of `deploy_project`'s repository, and write to it. An admin would get a bind mount instead."""
+    (file := cluster.root / "project/photos.yaml").write_text(PHOTOS_FILE)
+    deploy = ("stack", "deploy", "--resolve-image", "never", "-c", str(file), "photos")
+    await run_with_token(cluster.manager, await create_deployer_token(cluster.manager, "photos"), *deploy)
+    (pid,) = (await wait_for_tasks(cluster, "photos_app", 1)).values()
+    await asyncio.to_thread(Path(f"/proc/{pid}/root/pages/upload.jpg").write_text, "uploaded")
 
 
 async def deploy_directories(node: Node, root: Path) -> None:

@@ -6,6 +6,7 @@ from typing import Final
 
 from scripts.cluster import Node
 from scripts.sample_state.commands import run_commands
+from swarmpy.model.deploys.port_rules import ADOPTED_PORTS_LABEL
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
@@ -64,6 +65,9 @@ SETUP_COMMANDS: Final = (
     "service create -d --process --name job-everywhere --mode global-job -- /bin/true",
     "service create -d --process --name yearly --mode replicated-job --schedule '0 3 29 2 *'"
     " --schedule-timezone Europe/Berlin -- /bin/true",
+    "service create -q --process --name repeated --mode replicated-job --schedule '0 3 29 2 *'"
+    " --schedule-history-limit 1 -- /bin/true",
+    *["service update -q --force repeated"] * 3,  # so that a run leaves the history
     "run -d --name database --network own --stop-signal SIGKILL --restart unless-stopped"
     " --volume named:/named --volume /anonymous pause:1",
     "run --name stopped --network none --volume /anonymous pause:1 /pause now",
@@ -82,6 +86,14 @@ SETUP_COMMANDS: Final = (
     " --route shop.example/api:8000,strip-prefix,redirect-from=old.example,allow=10.0.0.0/8,hsts,timeout=5s"
     " --route secure.example/app:8443,scheme=https,sticky,http2=false,strip-prefix,keep-redirects"
     " --route plain.example:8000,tls=off,maintenance -- /bin/sleep 1000",
+    "config create sorry {root}/client-secret",
+    "service create -d --process --name guarded --constraint node.labels.zone==nowhere --tls internal --route"
+    " 'members.example:8000,http2=true,compress,request-header=X-Site:members,response-header=Server:,rate-limit=10/m,"
+    "redirect=/old /new 301,error-page=sorry,maintenance-page=sorry,forward-auth=listening:8000/check,"
+    "auth-header=X-User' -- /bin/sleep 1000",
+    f"service create -d --process --name databases --constraint node.labels.zone==nowhere --label {ADOPTED_PORTS_LABEL}"
+    " --publish 5432:5432 --publish 6379:6379,allow=10.0.0.0/8 -- /bin/sleep 1000",
+    "service create -d --process --name overdue --mode replicated-job --job-timeout 1s -- /bin/sleep 1000",
     "service create -q --process --name canary --publish 8081:8000/http --ready-cmd true --update-monitor 1s"
     " --before-update /bin/true --before-update-timeout 1m --update-deadline 1h --update-canary 1"
     " --update-canary-weight 5% --update-promote 5s --update-max-errors 2% --update-max-latency 1s"

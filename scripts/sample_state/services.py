@@ -2,12 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
 from typing import Final
 
+from msgspec.structs import replace
+
 from scripts.cluster import Cluster, Node, until
-from scripts.sample_state.commands import CONTAINER, has_replicas, run_commands, while_paused
+from scripts.sample_state.commands import CONTAINER, has_replicas, run_commands, until_listening, while_paused
+from swarmpy.manager.stats.release_errors import INTERVAL_S
+from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.worker.machine.namespace import open_in
 from tests.support.managers import wait_for_tasks
 
 CREATE_REVIVED: Final = (
@@ -31,6 +40,16 @@ CREATE_AILING: Final = (
 CREATE_STRICT: Final = (
     "service create -d --process --name strict --constraint node.labels.zone==nowhere --kill-unhealthy"
     " --health-cmd true -- /bin/sleep 1000"
+)
+CREATE_WRITER: Final = f"service create -q --name writer {CONTAINER} --constraint node.hostname==node1 pause:1"
+CREATE_GIVER: Final = (
+    f"service create -d --process --name mall_old --label {STACK_LABEL}=mall --constraint node.labels.zone==nowhere"
+    " --route mall.example:8000,tls=off -- /bin/sleep 1000"
+)
+WATCHED_PORT: Final = 8086
+CREATE_WATCHED: Final = (
+    f"service create -q --process --name watched --publish {WATCHED_PORT}:8000/http --constraint node.hostname==node1"
+    " --update-monitor 1s -- /bin/sh -c 'exec busybox httpd -f -p $PORT'"
 )
 
 
@@ -62,6 +81,42 @@ async def keep_unhealthy_task(node: Node) -> None:
     await run_commands(node, [CREATE_AILING, CREATE_STRICT])
     (node.state_dir.parent / "sick").touch()
     await until(is_kept, what="the unhealthy task is kept")
+
+
+async def keep_files(cluster: Cluster) -> None:
+    """Kill a task that has a file of its own in its container, so that the next task continues with that file."""
+    await run_commands(cluster.manager, [CREATE_WRITER])
+    ((task_id, pid),) = (await wait_for_tasks(cluster, "writer", 1)).items()
+    await asyncio.to_thread(Path(f"/proc/{pid}/root/upload.jpg").write_text, "uploaded")
+    os.kill(pid, signal.SIGKILL)
+
+    async def is_continued() -> bool:
+        return any(task.continues == task_id for task in await cluster.client.tasks.list())
+
+    await until(is_continued, what="the next task gets the files")
+
+
+async def begin_handover(node: Node) -> None:
+    """Move a route to a service that never becomes ready, so that the hand-over never ends."""
+    await run_commands(node, [CREATE_GIVER])
+    giver = (await node.client.services.get("mall_old")).service
+    await node.client.services.create(replace(giver.spec, name="mall_new"), take_routes=True)
+
+
+async def watch_release(node: Node) -> None:
+    """Update a service that has had requests. The release stays watched, since it gets no requests itself."""
+
+    def send() -> None:
+        with closing(HTTPConnection(node.address, WATCHED_PORT, timeout=60)) as connection:
+            connection.request("GET", "/")
+            connection.getresponse().read()
+
+    await run_commands(node, [CREATE_WATCHED])
+    await until_listening(node, node.address, WATCHED_PORT)
+    for _ in range(round(3 * INTERVAL_S)):  # no API shows when the warm-up and one full interval have been counted
+        await asyncio.to_thread(open_in, node.location.netns, send)
+        await asyncio.sleep(1)
+    await node.cli("service", "update", "-q", "--env-add", "VERSION=2", "watched")
 
 
 async def wait_for_member(node: Node) -> None:

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import Cluster, Node, until
+from scripts.sample_state.access import create_deployer_token, run_with_token
 from scripts.sample_state.commands import CONTAINER, run_commands, while_paused
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
@@ -26,7 +27,12 @@ BACKUP_COMMANDS: Final = (
     f"service create -q --name dumped {CONTAINER} --mount source=dumped,target=/data"
     " --backup-dump /dump --backup-restore /load pause:1",
     "service create -d --name frozen --resolve-image never --replicas 0 --mount source=frozen,target=/data"
-    " --backup-max-pause 20s pause:1",
+    " --mount type=bind,source=/srv/large,target=/large --backup-include /large --backup-max-pause 20s pause:1",
+)
+ALBUM_COMMANDS: Final = (
+    f"service create -q --name shop_album {CONTAINER} --label {STACK_LABEL}=shop --constraint node.hostname==node1"
+    " --mount source=shop_album,target=/data --backup-schedule '0 3 29 2 *' --backup-keep 7300d pause:1",
+    "backup run shop_album",
 )
 TRANSFER_COMMANDS: Final = (
     "backup run ledger",
@@ -53,6 +59,14 @@ async def back_up_and_move(cluster: Cluster) -> None:
     await asyncio.to_thread(Path(volume.mountpoint, "saved").write_text, BACKED_UP)
     await run_commands(node, TRANSFER_COMMANDS)
     await run_commands(node, FAILING_COMMANDS, statuses=(1,))
+
+
+async def narrow_backups(node: Node) -> None:
+    """Have a deployer leave files out of a volume's backups and request a backup, which holds the earlier one."""
+    await run_commands(node, ALBUM_COMMANDS)
+    token = await create_deployer_token(node, "shop")
+    await run_with_token(node, token, "service", "update", "-q", "--backup-exclude", "*.tmp", "shop_album")
+    await run_with_token(node, token, "backup", "run", "shop_album")
 
 
 async def lose_data(cluster: Cluster) -> None:
