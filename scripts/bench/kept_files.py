@@ -16,6 +16,8 @@ import signal
 import sys
 import tempfile
 import time
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -27,8 +29,10 @@ from tests.support.docker_cli import Docker
 from tests.support.images import busybox_entries, tar_bytes
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm
 
-SCRIPT: Final = "mkdir -p /app; trap 'exit 1' USR1; sleep 3600 & wait"
+SCRIPT: Final = "trap 'exit 1' USR1; sleep 3600 & wait"
 STEPS: Final = ("crash", "reboot", "same deploy", "changed deploy", "rollback", "drain")
+WRITE: Final = "mkdir -p /app; echo x >/app/{0}"
+READ: Final = "mkdir -p /app; ls /app"
 FILES_PER_MEGABYTE: Final = 4
 
 
@@ -51,19 +55,23 @@ async def next_task(swarm: OverlaySwarm, service: str, old: Task) -> Task:
     return (await until(found, what=f"{service} has a new task"))[0]
 
 
+async def reboot_node_of(swarm: OverlaySwarm, task: Task) -> None:
+    node = next(node for node in swarm.nodes if (node.state_dir / "tasks" / task.id).exists())
+    node.power_off()
+    node.start()
+    await node.ready()
+
+
 async def files_on_swarmpy(swarm: OverlaySwarm, file: Path) -> list[set[str]]:
     """Return the uploads that the replica has after each step."""
     write_project(file, 1)
     task, found = await deploy(swarm, file, "site"), []
     for number, step in enumerate(STEPS):
-        swarm.run_in(task, "sh", "-c", f"echo x >/app/{number}")
-        node = next(node for node in swarm.nodes if (node.state_dir / "tasks" / task.id).exists())
+        swarm.run_in(task, "sh", "-c", WRITE.format(number))
         if step == "crash":
             os.kill(task.pid, signal.SIGUSR1)
         elif step == "reboot":
-            node.power_off()
-            node.start()
-            await node.ready()
+            await reboot_node_of(swarm, task)
         elif step == "drain":
             await swarm.manager.cli("node", "update", "--availability=drain", task.node_id)
         elif step == "rollback":
@@ -76,14 +84,19 @@ async def files_on_swarmpy(swarm: OverlaySwarm, file: Path) -> list[set[str]]:
             if step == "same deploy"
             else await next_task(swarm, "site_app", task)
         )
-        found.append(set(swarm.run_in(task, "ls", "/app").stdout.split()))
+        found.append(set(swarm.run_in(task, "sh", "-c", READ).stdout.split()))
     return found
 
 
-async def files_on_compose(swarm: OverlaySwarm, file: Path) -> list[set[str]]:
-    """Compose has no drain, so that step does nothing. Its reboot is a restart of dockerd."""
+async def words_on_compose(
+    swarm: OverlaySwarm, image: str, project: Path, set_version: Callable[[int], object], write: str, read: str
+) -> list[set[str]]:
+    """Run the script `write` before each step, and return the words that the script `read` prints after each.
+
+    Compose has no drain, so that step does nothing. Its reboot is a restart of dockerd.
+    """
     daemon = DockerDaemon(swarm.root / "docker", swarm.manager.location)
-    docker = Docker(swarm.manager, here=file.parent, environ={"DOCKER_HOST": f"unix://{daemon.socket}"})
+    docker = Docker(swarm.manager, here=project, environ={"DOCKER_HOST": f"unix://{daemon.socket}"})
 
     async def run(line: str, stdin: bytes = b"") -> str:
         if (done := await docker(line, stdin)).status:
@@ -91,16 +104,17 @@ async def files_on_compose(swarm: OverlaySwarm, file: Path) -> list[set[str]]:
         return done.out
 
     async def is_running() -> bool:
-        return not (await docker("compose exec -T app test -d /app")).status
+        return not (await docker("compose exec -T app true")).status
 
     daemon.start()
     try:
         await until(daemon.is_responding, what="dockerd responds")
-        await run(f"import - {IMAGE}", tar_bytes(busybox_entries()))
+        await run(f"import - {image}", tar_bytes(busybox_entries()))
+        set_version(1)
+        await run("compose up -d")
         found = []
-        for number, step in enumerate(("same deploy", *STEPS), -1):
-            if number >= 0:
-                await run(f"compose exec -T app sh -c 'echo x >/app/{number}'")
+        for number, step in enumerate(STEPS):
+            await run(f"compose exec -T app sh -c '{write.format(number)}'")
             if step == "crash":
                 await docker("compose exec -T app kill -USR1 1")
                 await asyncio.sleep(1)
@@ -108,11 +122,11 @@ async def files_on_compose(swarm: OverlaySwarm, file: Path) -> list[set[str]]:
                 await asyncio.to_thread(daemon.stop)
                 daemon.start()
             elif step != "drain":
-                write_project(file, 2 if step == "changed deploy" else 1)
+                set_version(2 if step == "changed deploy" else 1)
                 await run("compose up -d")
             await until(is_running, what="the container runs")
-            found.append(set((await run("compose exec -T app ls /app")).split()))
-        return found[1:]
+            found.append(set((await run(f"compose exec -T app sh -c '{read}'")).split()))
+        return found
     finally:
         daemon.api.close()
         await asyncio.to_thread(daemon.stop)
@@ -146,7 +160,8 @@ async def measure(megabytes: int, rounds: int) -> None:
         (file := Path(directory, "site", "compose.yaml")).parent.mkdir()
         async with OverlaySwarm(2) as swarm:
             await swarm.manager.cli("swarm", "update", "--task-history-limit=1")
-            ours, theirs = await files_on_swarmpy(swarm, file), await files_on_compose(swarm, file)
+            ours = await files_on_swarmpy(swarm, file)
+            theirs = await words_on_compose(swarm, IMAGE, file.parent, partial(write_project, file), WRITE, READ)
             write_project(file, 1, restart_policy={"delay": "0s"})
             kept_ms = await time_restarts(swarm, file, "uploads", megabytes, rounds)
             fresh_ms = await time_restarts(swarm, file, "cache", megabytes, rounds)

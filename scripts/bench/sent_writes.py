@@ -15,21 +15,17 @@ import os
 import signal
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 from typing import Final
 
-from scripts.bench.dockers import DockerDaemon
-from scripts.bench.kept_files import SCRIPT, next_task
+from scripts.bench.kept_files import SCRIPT, STEPS, next_task, reboot_node_of, words_on_compose
 from scripts.bench.report import print_table, report
-from scripts.cluster import until
 from tests.support.builders import commit_all
-from tests.support.docker_cli import Docker
-from tests.support.images import busybox_entries, tar_bytes
 from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
 from tests.support.overlay_swarm import OverlaySwarm
 from tests.support.projects import write_files
 
-STEPS: Final = ("crash", "reboot", "same deploy", "changed deploy", "rollback", "drain")
 WRITE: Final = "echo upload-{0} >/www/{0}.jpg; echo conf-{0} >>/config/app.cfg; echo ini-{0} >>/app.ini"
 READ: Final = "cat /www/* /config/app.cfg /app.ini"
 
@@ -57,10 +53,7 @@ async def lines_on_swarmpy(swarm: OverlaySwarm, root: Path) -> list[set[str]]:
         if step == "crash":
             os.kill(task.pid, signal.SIGUSR1)
         elif step == "reboot":
-            node = next(node for node in swarm.nodes if (node.state_dir / "tasks" / task.id).exists())
-            node.power_off()
-            node.start()
-            await node.ready()
+            await reboot_node_of(swarm, task)
         elif step == "drain":
             await run(f"node drain --move-volumes --yes {task.node_id}")
         elif step == "rollback":
@@ -73,43 +66,8 @@ async def lines_on_swarmpy(swarm: OverlaySwarm, root: Path) -> list[set[str]]:
     return found
 
 
-async def lines_on_compose(swarm: OverlaySwarm, project: Path) -> list[set[str]]:
-    """Compose has no drain, so that step does nothing. Its reboot is a restart of dockerd."""
-    daemon = DockerDaemon(swarm.root / "docker", swarm.manager.location)
-    docker = Docker(swarm.manager, here=project, environ={"DOCKER_HOST": f"unix://{daemon.socket}"})
-
-    async def run(line: str, stdin: bytes = b"") -> str:
-        if (done := await docker(line, stdin)).status:
-            raise RuntimeError(f"docker {line}: {done.err}")
-        return done.out
-
-    async def is_running() -> bool:
-        return not (await docker("compose exec -T app true")).status
-
-    daemon.start()
-    try:
-        await until(daemon.is_responding, what="dockerd responds")
-        await run(f"import - {IMAGE}", tar_bytes(busybox_entries()))
-        await run("compose up -d")
-        found = []
-        for number, step in enumerate(STEPS):
-            await run(f"compose exec -T app sh -c '{WRITE.format(number)}'")
-            if step == "crash":
-                await docker("compose exec -T app kill -USR1 1")
-                await asyncio.sleep(1)
-            elif step == "reboot":
-                await asyncio.to_thread(daemon.stop)
-                daemon.start()
-            elif step != "drain":
-                write_files(project, {"site/index.html": "page-2\n" if step == "changed deploy" else "page-1\n"})
-                await run("compose up -d")
-            await until(is_running, what="the container runs")
-            found.append(set((await run(f"compose exec -T app sh -c '{READ}'")).split()))
-        return found
-    finally:
-        daemon.api.close()
-        await asyncio.to_thread(daemon.stop)
-        daemon.unmount()
+def write_page(project: Path, version: int) -> None:
+    write_files(project, {"site/index.html": f"page-{version}\n"})
 
 
 async def measure() -> None:
@@ -117,7 +75,8 @@ async def measure() -> None:
         (root := Path(directory, "ours")).mkdir()
         async with swarm_with_user_port(2) as swarm:
             ours = await lines_on_swarmpy(swarm, root)
-            theirs = await lines_on_compose(swarm, write_project(Path(directory, "site")))
+            project = write_project(Path(directory, "site"))
+            theirs = await words_on_compose(swarm, IMAGE, project, partial(write_page, project), WRITE, READ)
     rows = list(zip(STEPS, ours, theirs, strict=True))
     print_table(["after", "lines", "with Compose"], [(step, len(own), len(other)) for step, own, other in rows])
     report("sent_writes_different", sum(len(own ^ other) for _, own, other in rows), None, "lines")
