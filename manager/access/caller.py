@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -12,6 +11,7 @@ from typing import Final
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.users import LOCAL_USER, Grant, Role, Token
 from swarmpy.model.spec.service_spec import STACK_LABEL
+from swarmpy.util.aio.context import set_in_block
 
 _ON_NO_STACK: Final = f" on *, because no {STACK_LABEL} label puts the object in a stack"
 
@@ -92,11 +92,6 @@ def current_caller() -> Principal:
     return _current.get()
 
 
-@contextmanager
-def acting_as(caller: Principal) -> Iterator[None]:
+def acting_as(caller: Principal) -> AbstractContextManager[None]:
     """Make `caller` the current caller in the block, and in the tasks that it starts."""
-    previous = _current.set(caller)
-    try:
-        yield
-    finally:
-        _current.reset(previous)
+    return set_in_block(_current, caller)

@@ -212,7 +212,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
                 request.task_since[task.id] = since
         async with (
             self._broker.subscribe(request, query) as reader,
-            aclosing(read_chunks(self._store, reader, tracker, tasks, follow=True, is_wanted=is_wanted)) as chunks,
+            aclosing(read_chunks(reader, tracker, tasks, follow=True, is_wanted=is_wanted)) as chunks,
         ):
             async for _, chunk in chunks:
                 if tracker.has_gap:

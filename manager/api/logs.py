@@ -58,7 +58,7 @@ async def read_logs(
     with TaskTracker(store, resolve_current(store.view(), request.ref), follow=request.follow) as tracker:
         async with (
             broker.subscribe(request) as reader,
-            aclosing(read_chunks(store, reader, tracker, tracker.take_new(), follow=request.follow)) as chunks,
+            aclosing(read_chunks(reader, tracker, tracker.take_new(), follow=request.follow)) as chunks,
         ):
             async for node_id, chunk in chunks:
                 if chunk.lines or chunk.problem:
@@ -66,7 +66,6 @@ async def read_logs(
 
 
 async def read_chunks(
-    store: ApiStore,
     reader: LogReader,
     tracker: TaskTracker,
     tasks: Iterable[LoggedTask],

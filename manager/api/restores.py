@@ -40,7 +40,7 @@ from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
 from swarmpy.security.recovery_key import repository_access
-from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.cancellation import run_all
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import RandomBytes, new_id
 
@@ -199,12 +199,8 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
                 return await self._calls.list_volumes(node_id)
 
         nodes = (node for node in view.all(NODES) if Capability.CONTAINER in node.description.capabilities)
-        with unwrap_exception_group():
-            async with asyncio.TaskGroup() as group:
-                tasks = {
-                    node.id: group.create_task(list_volumes(node.id)) for node in nodes if not lost_data.is_lost(node)
-                }
-        return {node_id: task.result() for node_id, task in tasks.items()}
+        node_ids = [node.id for node in nodes if not lost_data.is_lost(node)]
+        return dict(zip(node_ids, await run_all(map(list_volumes, node_ids)), strict=True))
 
 
 def _volumes(view: StoreView, request: pb.RestoreVolumesRequest) -> list[str]:

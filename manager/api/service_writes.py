@@ -59,7 +59,7 @@ from swarmpy.model.storage.image_volumes import inherited_paths, with_image_volu
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.model.workload.hook import HookState, is_hook_job
-from swarmpy.model.workload.route_claims import RouteClaims, without_conflicting_routes
+from swarmpy.model.workload.route_claims import released_specs
 from swarmpy.model.workload.service import (
     RegistryAuth,
     Service,
@@ -141,11 +141,11 @@ def update_service(
     check_credentials(wanted, auth)
     check_feature_levels(tx, wanted)
     resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
-    warnings = _notes(tx, resolved, service, deploy_id)
-    warnings += _check_update(tx, service, without_overlap(tx, resolved), options, now_s)
+    warnings, resolved = _notes(tx, resolved, service, deploy_id), without_overlap(tx, resolved)
+    warnings += _check_update(tx, service, resolved, options, now_s)
     if options.take_routes:
         _release_routes(tx, resolved, deploy_id, now_s)
-    guarded = msgspec.structs.replace(service, port_rules=next_port_rules(tx, service, without_overlap(tx, resolved)))
+    guarded = msgspec.structs.replace(service, port_rules=next_port_rules(tx, service, resolved))
     replaced = replace_spec(tx, guarded, resolved, auth, now_s, source=options.source)
     if deploy_id:
         record_deploy(tx, deploy_id, service, replaced, now_s)
@@ -237,16 +237,14 @@ def _check_update(
 
 def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: float) -> None:
     """Remove from the stack's other services every route that conflicts with a route in `spec`."""
-    stack, claims = spec.labels.get(STACK_LABEL), RouteClaims()
-    claims.add(f"service {spec.name}", spec.routes)
+    stack = spec.labels.get(STACK_LABEL)
     others = tx.find(SERVICES, "stack", stack) if stack and spec.routes else ()
-    for holder in [service for service in others if service.stack == stack and service.name != spec.name]:
-        if (released := without_conflicting_routes(holder.spec, claims)) is not holder.spec:
-            check_spec(tx, released, holder)
-            offer_routes(tx, holder, released, [spec])
-            replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
-            note_released_routes(tx, holder, replaced)
-            record_deploy(tx, deploy_id, holder, replaced, now_s)
+    for holder, released in released_specs(spec, (other for other in others if other.stack == stack)):
+        check_spec(tx, released, holder)
+        offer_routes(tx, holder, released, [spec])
+        replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
+        note_released_routes(tx, holder, replaced)
+        record_deploy(tx, deploy_id, holder, replaced, now_s)
 
 
 def validate(spec: ServiceSpec) -> None:

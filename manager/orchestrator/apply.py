@@ -111,7 +111,7 @@ def apply(
 
 def _changed_service(tx: Transaction, service: Service, decision: ServiceChangePlan, now: float) -> Service:
     if decision.verdict is not None:
-        service = _with_verdict(tx, service, decision.verdict)
+        service = _with_verdict(service, decision.verdict)
     if decision.rollout_status is not None:
         service = msgspec.structs.replace(service, release=decision.rollout_status)
     if decision.status is not None:
@@ -280,7 +280,7 @@ class _TaskCreator:
         self._tx.create(TASKS, _with_history(self._tx, task) if action.after else task)
 
 
-def _with_verdict(tx: Transaction, service: Service, verdict: VersionVerdict) -> Service:
+def _with_verdict(service: Service, verdict: VersionVerdict) -> Service:
     if service.spec_version == 1 and service.was_proven and not verdict.is_proven:
         service = msgspec.structs.replace(service, had_good_verdict=True)
     return msgspec.structs.replace(service, verdict=verdict)

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.remedies import allow_port
+from swarmpy.manager.policy.remedies import allow_port, publish_options
 from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_spec
@@ -26,6 +27,9 @@ from swarmpy.model.networking.port_sources import is_restricted
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.workload.service import PortRules, Service
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
+
+_STACK_KEYS: Final = {"address": "host_ip", "protocol": "app_protocol", "proxy-protocol": "x-proxy-protocol"}
+"""The options of `--publish` that have another name in a stack file."""
 
 
 def next_port_rules(view: StoreView, service: Service | None, spec: ServiceSpec) -> PortRules | None:
@@ -50,11 +54,8 @@ def allow_edit(spec: ServiceSpec, port: PortSpec, source: str, *, has_file: bool
     """Return the instruction that gives a port an `allow` list, in its stack file or else with a command."""
     if not has_file:
         return f"run {allow_port(spec.name, port, source).quoted}"
-    keys = {"target": port.target, "published": port.published, "host_ip": port.address, "name": port.name}
-    keys["mode"] = "host" if port.mode is PublishMode.HOST else ""
-    keys["app_protocol"] = "http" if port.app_protocol else ""
-    keys["x-proxy-protocol"] = f"v{port.proxy_protocol}" if port.proxy_protocol else ""
-    entry = ", ".join(f"{key}: {value}" for key, value in keys.items() if value)
+    options = {"target": port.target, **publish_options(port)}  # stack files name the target first
+    entry = ", ".join(f"{_STACK_KEYS.get(option, option)}: {value}" for option, value in options.items())
     return f"write its entry in `ports` as `{{{entry}, x-allow: [{source}]}}`"
 
 

@@ -39,13 +39,18 @@ def accept_protections(names: Iterable[str]) -> Remedy:  # COMPAT(0.10.0)
     return Remedy(("service", "acknowledge", *names), "accept the services' new behavior")
 
 
-def allow_port(service_name: str, port: ServicePort, source: str) -> Remedy:
-    """Return the command that gives a published TCP port an `allow` list, and keeps the port's other options."""
+def publish_options(port: ServicePort) -> dict[str, object]:
+    """Return the options of `--publish` that describe a TCP port, without its `allow` list."""
     options = {"published": port.published, "target": port.target, "address": port.address, "name": port.name}
     options["mode"] = "host" if port.mode is PublishMode.HOST else ""
     options["protocol"] = "http" if port.app_protocol else ""
     options["proxy-protocol"] = f"v{port.proxy_protocol}" if port.proxy_protocol else ""
-    value = ",".join(f"{key}={value}" for key, value in (options | {"allow": source}).items() if value)
+    return {key: value for key, value in options.items() if value}
+
+
+def allow_port(service_name: str, port: ServicePort, source: str) -> Remedy:
+    """Return the command that gives a published TCP port an `allow` list, and keeps the port's other options."""
+    value = ",".join(f"{key}={value}" for key, value in (publish_options(port) | {"allow": source}).items())
     description = f"allow {source} clients on port {port.published or port.target}"
     return Remedy(("service", "update", "--publish-add", value, service_name), description)
 

@@ -44,7 +44,6 @@ from swarmpy.compose.service.container import (
     child_mapping,
     container_spec,
     parse_log_driver,
-    replace_fields,
 )
 from swarmpy.compose.service.extensions import (
     parse_autoscaling,
@@ -60,6 +59,7 @@ from swarmpy.compose.unquoted_scalars import unquoted_number_warnings
 from swarmpy.compose.volume_switch import AmbiguousVolume, ambiguous_volumes
 from swarmpy.compose.warning_format import format_warnings
 from swarmpy.errors import Problem, invalid
+from swarmpy.model.base import replace_fields
 from swarmpy.model.cluster import constraints
 from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,

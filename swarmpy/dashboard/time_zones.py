@@ -11,6 +11,8 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
+from swarmpy.util.aio.context import set_in_block
+
 COOKIE: Final = "swarmpy-zone"
 _VALUE: Final = re.compile(r"(?P<name>[A-Za-z0-9_+/-]{1,64}):(?P<offset_minutes>-?[0-9]{1,3})")
 _zone: ContextVar[tzinfo | None] = ContextVar("zone", default=None)
@@ -28,11 +30,8 @@ def parse_zone(cookie: str) -> tzinfo | None:
 
 @web.middleware
 async def use_browser_zone(request: web.Request, handler: Handler) -> web.StreamResponse:
-    token = _zone.set(parse_zone(request.cookies.get(COOKIE, "")))
-    try:
+    with set_in_block(_zone, parse_zone(request.cookies.get(COOKIE, ""))):
         return await handler(request)
-    finally:
-        _zone.reset(token)
 
 
 def in_browser_zone(at: float) -> datetime:

@@ -7,19 +7,18 @@ import contextlib
 import json
 import os
 from asyncio.subprocess import PIPE, Process
-from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager
 from functools import partial
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
 from swarmpy.backup.restic.repository import Repository
 from swarmpy.daemon.settings import ISOLATED_PYTHON
 from swarmpy.errors import precondition
-from swarmpy.util.aio.cancellation import run_to_completion
-from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.cancellation import run_all, run_to_completion
 from swarmpy.util.aio.processes import spawn
 from swarmpy.util.clock import Clock
 from swarmpy.util.files import sync_file_system
@@ -34,28 +33,11 @@ from swarmpy.worker.volume.mount_syscalls import mount_types
 
 _MAX_CLOCK_STEP_S: Final = 0.5
 _REAP_TIMEOUT_S: Final = 2.0
-_T = TypeVar("_T")
 _log: Final = structlog.get_logger()
 
 
 class _MirrorError(Exception):
     """The mirror cannot be used, as on a full disk."""
-
-
-async def run_all(works: Iterable[Awaitable[_T]]) -> list[_T]:
-    """Run coroutines together, and return their results. The first error cancels the others."""
-
-    async def run(work: Awaitable[_T]) -> _T:
-        return await work
-
-    with unwrap_exception_group():
-        async with asyncio.TaskGroup() as group:
-            tasks = [group.create_task(run(work)) for work in works]
-            # Wait here, and not in the TaskGroup's exit. On older Python versions, a child task that fails during that
-            # exit leaves the current task marked as cancelled.
-            if tasks:
-                await asyncio.wait(tasks)
-    return [task.result() for task in tasks]
 
 
 class PausedBackup:

@@ -13,8 +13,9 @@ from swarmpy.backup.restic.repository import Repository
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, BackupSource, Omission, SavedBackup
+from swarmpy.util.aio.cancellation import run_all
 from swarmpy.worker.backup.commands import run_dump
-from swarmpy.worker.backup.pause import PausedBackup, run_all
+from swarmpy.worker.backup.pause import PausedBackup
 from swarmpy.worker.backup.sources import LocalSource, data_directory, find_writers, open_directory
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.commit import paused

@@ -7,13 +7,14 @@ the worker's `ActivityMonitor`: tasks inherit that from the block of `receiving`
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Final
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.activities import MAX_PROBLEM_LENGTH, Activity, ActivityFault
+from swarmpy.util.aio.context import set_in_block
 from swarmpy.util.aio.stalls import TICK_S, StallDetector, working
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.util.units import format_duration
@@ -41,14 +42,9 @@ class ActivityMonitor:
     def __init__(self) -> None:
         self._attempts: dict[tuple[Activity, str], _Attempts] = {}
 
-    @contextmanager
-    def receiving(self) -> Iterator[None]:
+    def receiving(self) -> AbstractContextManager[None]:
         """Receive the attempts of the code in this block, and of the tasks that it starts."""
-        token = _current.set(self)
-        try:
-            yield
-        finally:
-            _current.reset(token)
+        return set_in_block(_current, self)
 
     def attempts_at(self, activity: Activity, subject: str) -> _Attempts:
         if (attempts := self._attempts.get((activity, subject))) is None:

@@ -204,7 +204,7 @@ class Counters(Message, frozen=True):
     dns: dict[str, int]
     balancer: tuple[TrafficCounterRow, ...]
     loop_lag_max_s: float
-    loop_lag_total_s: float
+    loop_lag_total_s: float  # COMPAT(0.10.0): only workers of 0.8.0 need it, to decode this struct
     rss_bytes: int
 
 

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Sequence
-from datetime import UTC, datetime
 from typing import Any, Final
 
 import msgspec
@@ -26,6 +25,7 @@ from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
+from swarmpy.util.units import format_utc
 
 MAX_TARGETS: Final = 4
 MAX_KEYS_PER_MAP: Final = 8
@@ -115,9 +115,8 @@ def _sources(view: StoreView, change: RowChange[Any]) -> Iterator[str]:
     if isinstance(after, VolumeTransfer) and before is None:
         for backup in after.backups:
             target = view.get(tables.BACKUP_TARGETS, backup.target_id)
-            at = datetime.fromtimestamp(backup.point.created_at, UTC)
-            where = f" in {target.name}" if target else ""
-            yield f"from backup {backup.point.short_id} of {backup.volume}{where}, made {at:%Y-%m-%dT%H:%M:%SZ}"
+            where, at = f" in {target.name}" if target else "", format_utc(backup.point.created_at)
+            yield f"from backup {backup.point.short_id} of {backup.volume}{where}, made {at}"
         if after.kind is TransferKind.MOVE:
             yield f"from node {after.old_node_name}"
         yield f"to node {after.node_name}"

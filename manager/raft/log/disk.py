@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
+from swarmpy.util.files import sync_directory
+
 
 class File(Protocol):
     """An open file, read and written at offsets."""
@@ -122,8 +124,4 @@ class OsDisk:
         path.unlink()
 
     def sync_dir(self, path: Path) -> None:
-        fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            os.fsync(fd)
-        finally:
-            os.close(fd)
+        sync_directory(path)

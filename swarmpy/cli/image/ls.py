@@ -67,7 +67,7 @@ def ls(
         row
         for image in added_between(found, wanted["before"], wanted["since"])
         if has_labels(image.labels, parse_label_filters(wanted["label"]))
-        for row in image_rows(image, session.now(), no_trunc=no_trunc, digests=digests)
+        for row in image_rows(image, session.now(), no_trunc=no_trunc)
         if _matches(row, repository, wanted)
     ]
     columns = COLUMNS | ({"DIGEST": "Digest"} if digests else {}) | TRAILING_COLUMNS
@@ -76,7 +76,7 @@ def ls(
     show_list(session, columns, rows, format_=format_, quiet=quiet)
 
 
-def image_rows(image: LocalImage, now: float, *, no_trunc: bool, digests: bool) -> Iterator[dict[str, Any]]:
+def image_rows(image: LocalImage, now: float, *, no_trunc: bool) -> Iterator[dict[str, Any]]:
     """Yield one table row per tag, or a single `<none>` row for an untagged image."""
     short = short_id(image.id, no_trunc=no_trunc)
     size = units.human_bytes(image.size_bytes) if not image.problem else "damaged"

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TextIO
 
@@ -12,7 +11,7 @@ from swarmpy.client.running_tasks import RunningTask
 from swarmpy.client.sessions import Ended, Output
 from swarmpy.client.task_access import TaskSession
 from swarmpy.errors import SwarmError
-from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.cancellation import run_all
 
 MAX_CONCURRENT_COMMANDS: Final = 32
 MAX_LINE_BYTES: Final = 64 * 1024
@@ -54,10 +53,7 @@ async def exec_in_all(session: Session, targets: Sequence[RunningTask], start: S
             if exit_codes[-1]:
                 session.warn(f"Error: {target.name}: {ended.error or f'exit code {ended.exit_code}'}")
 
-    with unwrap_exception_group():
-        async with asyncio.TaskGroup() as group:
-            for _ in range(min(len(targets), MAX_CONCURRENT_COMMANDS)):
-                group.create_task(run_waiting())
+    await run_all(run_waiting() for _ in range(min(len(targets), MAX_CONCURRENT_COMMANDS)))
     return max(exit_codes)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from typing import Any, Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -12,6 +12,7 @@ from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.mode import apply_mode_flags
 from swarmpy.errors import invalid
+from swarmpy.model.base import replace_fields
 from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Healthcheck,
@@ -35,8 +36,6 @@ from swarmpy.model.states import (
 )
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.parsing.ports import parse_http_probe, parse_tcp_probe
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 READY_INTERVAL_S = 1.0
 """Default readiness probe interval. It is short so that a new task receives traffic quickly."""
@@ -147,14 +146,14 @@ def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
 
     The caller must set the spec's ports first, because a probe may default to the first port.
     """
-    return _replace_given(
+    return replace_fields(
         spec,
         task=_apply_task_flags(spec.task, flags, spec.effective_endpoint.ports),
         mode=apply_mode_flags(spec.mode, flags),
         update=_apply_rollout_flags(spec.update, flags, "update"),
         rollback=_apply_rollout_flags(spec.rollback, flags, "rollback"),
         omitted=spec.omitted and _without_given(spec.omitted, flags),
-        endpoint=_replace_given(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
+        endpoint=replace_fields(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
         at_most_one=flags.optional_bool("at-most-one"),
         kill_unhealthy=flags.optional_bool("kill-unhealthy"),
     )
@@ -168,16 +167,11 @@ def split_command(text: str) -> tuple[str, ...]:
         raise invalid(f"{error}".lower()) from error
 
 
-def _replace_given(struct: S, **values: Any) -> S:
-    """Return a copy of `struct` with the given fields replaced, ignoring None values."""
-    return msgspec.structs.replace(struct, **{k: v for k, v in values.items() if v is not None})
-
-
 def _apply_task_flags(task: TaskSpec, flags: FlagValues, ports: tuple[PortSpec, ...]) -> TaskSpec:
-    return _replace_given(
+    return replace_fields(
         task,
         container=_apply_container_flags(task.container, flags, ports),
-        limits=_replace_given(
+        limits=replace_fields(
             task.limits,
             nano_cpus=flags.nano_cpus("limit-cpu"),
             memory_bytes=flags.memory_bytes("limit-memory"),
@@ -195,11 +189,11 @@ def _apply_log_flags(driver: LogDriver, flags: FlagValues) -> LogDriver:
     merged = {key: value for item in options for key, value in item.items()}
     # Setting the log driver discards the previous driver's options.
     kept = {} if flags.any("log-driver") else driver.options
-    return _replace_given(driver, name=flags.text("log-driver"), options={**kept, **merged})
+    return replace_fields(driver, name=flags.text("log-driver"), options={**kept, **merged})
 
 
 def _apply_reservation_flags(reservations: Resources, flags: FlagValues) -> Resources:
-    return _replace_given(
+    return replace_fields(
         reservations,
         nano_cpus=flags.nano_cpus("reserve-cpu"),
         memory_bytes=flags.memory_bytes("reserve-memory"),
@@ -207,7 +201,7 @@ def _apply_reservation_flags(reservations: Resources, flags: FlagValues) -> Reso
 
 
 def _apply_restart_flags(policy: RestartPolicy, flags: FlagValues) -> RestartPolicy:
-    return _replace_given(
+    return replace_fields(
         policy,
         condition=flags.choice("restart-condition", RestartCondition),
         delay_s=flags.duration_s("restart-delay"),
@@ -217,7 +211,7 @@ def _apply_restart_flags(policy: RestartPolicy, flags: FlagValues) -> RestartPol
 
 
 def _apply_placement_flags(placement: Placement, flags: FlagValues) -> Placement:
-    return _replace_given(
+    return replace_fields(
         placement,
         max_replicas=flags.number("replicas-max-per-node"),
         strategy=flags.choice("placement-strategy", PlacementStrategy),
@@ -239,7 +233,7 @@ def _apply_rollout_flags(config: UpdateConfig, flags: FlagValues, kind: str) -> 
     if kind == "rollback" and action is FailureAction.ROLLBACK:
         raise usage_error('invalid argument "rollback" for "--rollback-failure-action": use one of pause, continue')
     monitor_s = flags.duration_s(f"{kind}-monitor")
-    return _replace_given(
+    return replace_fields(
         config,
         parallelism=flags.number(f"{kind}-parallelism"),
         delay_s=flags.duration_s(f"{kind}-delay"),
@@ -252,7 +246,7 @@ def _apply_rollout_flags(config: UpdateConfig, flags: FlagValues, kind: str) -> 
 
 
 def _apply_container_flags(container: ContainerSpec, flags: FlagValues, ports: tuple[PortSpec, ...]) -> ContainerSpec:
-    return _replace_given(
+    return replace_fields(
         container,
         image=flags.text("image"),
         command=flags.parse("entrypoint", split_command),
@@ -282,7 +276,7 @@ def _apply_health_flags(
         return Healthcheck(test=("NONE",))
     if not flags.any(*health.TIMING_NAMES, *probes):
         return None
-    return _replace_given(
+    return replace_fields(
         Healthcheck() if current is None or current.test == ("NONE",) else current,
         test=()
         if flags.text("health-cmd") == ""
@@ -300,7 +294,7 @@ def _apply_readiness_flags(
     base = current or Healthcheck(interval_s=READY_INTERVAL_S)
     if test is None and not base.test:
         raise usage_error("--ready-interval requires --ready-cmd, --ready-http or --ready-tcp")
-    return _replace_given(base, test=test, interval_s=flags.duration_s("ready-interval"))
+    return replace_fields(base, test=test, interval_s=flags.duration_s("ready-interval"))
 
 
 def _parse_probe(flags: FlagValues, kind: str, ports: tuple[PortSpec, ...]) -> tuple[str, ...] | None:

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.model.access.settings import AccessSpec
+from swarmpy.model.base import replace_fields
 from swarmpy.model.cluster.constraints import normalize_constraint
 from swarmpy.model.networking.route import HEADER_LIMIT_KIB, LARGE_HEADER_LIMIT_KIB, AcmeDnsSpec, EdgeSpec
 from swarmpy.parsing.routes import normalize_host, normalize_network
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 EDGE_FLAGS: Final = (
     Flag(
@@ -107,7 +106,7 @@ def apply_edge_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:
         "https_port": flags.number("route-https-port", lowest=1, highest=65_535),
         "constraints": _parse_list(flags, "route-constraint", normalize_constraint),
         "trusted_proxies": _parse_list(flags, "route-trusted-proxy", normalize_network),
-        "proxy_protocol": _with_given(edge.proxy_protocol, proxy_protocol),
+        "proxy_protocol": replace_fields(edge.proxy_protocol, **proxy_protocol),
         "access_log": flags.optional_bool("route-access-log"),
         "large_headers": flags.optional_bool("route-large-headers"),
         "acme_email": flags.text("acme-email"),
@@ -116,7 +115,7 @@ def apply_edge_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:
         "acme_eab_kid": flags.text("acme-eab-kid"),
         "acme_eab_secret": flags.text("acme-eab-secret"),
     }
-    return _with_given(edge, values)
+    return replace_fields(edge, **values)
 
 
 def apply_dns_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:
@@ -128,11 +127,7 @@ def apply_dns_flags(edge: EdgeSpec, flags: FlagValues) -> EdgeSpec:
         "wildcards": _parse_list(flags, "acme-dns-wildcard", normalize_host),
     }
     current = AcmeDnsSpec() if values["provider"] == "" else edge.acme_dns
-    return msgspec.structs.replace(edge, acme_dns=_with_given(current, values))
-
-
-def _with_given(struct: S, values: Mapping[str, Any]) -> S:
-    return msgspec.structs.replace(struct, **{name: value for name, value in values.items() if value is not None})
+    return msgspec.structs.replace(edge, acme_dns=replace_fields(current, **values))
 
 
 def _parse_list(flags: FlagValues, name: str, parser: Callable[[str], str]) -> tuple[str, ...] | None:

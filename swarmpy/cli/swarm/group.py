@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 import click
-import msgspec
 
 from swarmpy.cli.confirmation import yes_option
 from swarmpy.cli.flags.flag import Flag, add_flags
@@ -40,6 +39,7 @@ from swarmpy.cli.swarm.status import status
 from swarmpy.cli.swarm.unlock import show_unlock_key, unlock, unlock_key
 from swarmpy.cli.swarm.upgrade import upgrade
 from swarmpy.errors import InvalidSpecError
+from swarmpy.model.base import replace_fields
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.model.states import Availability, Defaults, NodeRole, enum_name
@@ -379,7 +379,7 @@ def _apply_settings(spec: ClusterSpec, flags: FlagValues) -> ClusterSpec:
         "access": apply_user_port_flags(spec.access, flags),
         "mesh": requested_mesh(flags),
     }
-    return msgspec.structs.replace(spec, **{k: v for k, v in values.items() if v is not None})
+    return replace_fields(spec, **values)
 
 
 def _parse_defaults(text: str) -> Defaults:

@@ -20,7 +20,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.storage.backup import LostData
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
-from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.cancellation import run_all
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -107,10 +107,7 @@ class VolumeRecovery:
             for replica in remaining:
                 by_service.setdefault(replica.rpartition(".")[0], []).append(replica)
             refused: dict[str, str] = {}
-            with unwrap_exception_group():
-                async with asyncio.TaskGroup() as group:
-                    for service, replicas in by_service.items():
-                        group.create_task(self._restore_service(service, replicas, refused))
+            await run_all(self._restore_service(service, replicas, refused) for service, replicas in by_service.items())
             if len(refused) == len(remaining):
                 return [*refused.values(), *self._errors]
             remaining = sorted(refused)  # retry: a constraint may depend on a service that has started meanwhile

@@ -6,9 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import partial, reduce
 from pathlib import Path
-from typing import Any, Final, TypeVar
-
-import msgspec
+from typing import Final
 
 from swarmpy.compose import values
 from swarmpy.compose.configs_secrets import CONFIG, SECRET, StackConfigOrSecret, parse_file_references
@@ -24,6 +22,7 @@ from swarmpy.compose.service.volumes import StackVolumes, parse_mounts
 from swarmpy.compose.unquoted_scalars import docker_scalar_text
 from swarmpy.compose.warning_format import join_words
 from swarmpy.errors import invalid
+from swarmpy.model.base import replace_fields
 from swarmpy.model.logs.log_options import DRIVERS, drop_ignored_options
 from swarmpy.model.spec.service_spec import HEALTHCHECK_TYPES, ContainerSpec, Healthcheck, LogDriver
 from swarmpy.model.states import Runtime
@@ -31,8 +30,6 @@ from swarmpy.model.validate.isolation import MAX_DNS_SERVERS, is_hostname
 from swarmpy.parsing.gpus import ALL_GPUS, GpuRequest, build_gpu_request, parse_gpu_count, with_gpus
 from swarmpy.parsing.normalization import normalize_log_driver
 from swarmpy.parsing.pairs import merge_env, parse_env
-
-S = TypeVar("S", bound=msgspec.Struct)
 
 Keys = dict[str, YamlNode]
 
@@ -61,11 +58,6 @@ class StackConversionContext:
     fallbacks: Mapping[str, str] = field(default_factory=dict)
     docker_env: dict[str, dict[str, str]] = field(default_factory=dict)
     blank_in_shell: dict[str, dict[str, str]] = field(default_factory=dict, repr=False)
-
-
-def replace_fields(struct: S, **changes: Any) -> S:
-    """Return a copy of `struct` with the given fields replaced, ignoring None values."""
-    return msgspec.structs.replace(struct, **{k: v for k, v in changes.items() if v is not None})
 
 
 def child_mapping(keys: Keys, name: str) -> Keys:

@@ -9,8 +9,9 @@ from typing import Final
 from swarmpy.compose import values
 from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import YamlNode
-from swarmpy.compose.service.container import child_mapping, replace_fields
+from swarmpy.compose.service.container import child_mapping
 from swarmpy.errors import invalid
+from swarmpy.model.base import replace_fields
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook

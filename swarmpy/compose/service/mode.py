@@ -6,7 +6,8 @@ from typing import Final
 
 from swarmpy.compose import values
 from swarmpy.compose.diagnostics import StackDiagnostics
-from swarmpy.compose.service.container import Keys, child_mapping, replace_fields
+from swarmpy.compose.service.container import Keys, child_mapping
+from swarmpy.model.base import replace_fields
 from swarmpy.model.spec.service_spec import (
     OmittedSettings,
     Schedule,

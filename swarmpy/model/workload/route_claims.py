@@ -77,14 +77,18 @@ def without_conflicting_routes(spec: ServiceSpec, claims: RouteClaims) -> Servic
     return spec if routes == spec.routes else replace(spec, routes=routes, endpoint=spec.effective_endpoint)
 
 
-def conflicting_services(spec: ServiceSpec, services: Iterable[Service]) -> tuple[Service, ...]:
-    """Return the other services that would have to give up a route for those of `spec`."""
+def released_specs(spec: ServiceSpec, services: Iterable[Service]) -> list[tuple[Service, ServiceSpec]]:
+    """Return the other services that must give up a route for those of `spec`, each with the spec that it keeps."""
     if not spec.routes:
-        return ()
+        return []
     claims = RouteClaims()
     claims.add(spec.name, spec.routes)
-    others = (service for service in services if service.name != spec.name)
-    return tuple(other for other in others if without_conflicting_routes(other.spec, claims) is not other.spec)
+    pairs = ((other, without_conflicting_routes(other.spec, claims)) for other in services if other.name != spec.name)
+    return [(other, released) for other, released in pairs if released is not other.spec]
+
+
+def conflicting_services(spec: ServiceSpec, services: Iterable[Service]) -> tuple[Service, ...]:
+    return tuple(service for service, _ in released_specs(spec, services))
 
 
 def auth_port_problem(auth_service: ServiceSpec, port: int) -> str:

@@ -1,11 +1,13 @@
-"""Helpers that make cancellation safe: in retry loops, around work that must finish, in races, and on sockets."""
+"""Helpers that make cancellation safe: in retry loops, around work that must finish, in groups, and on sockets."""
 
 from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import Coroutine
+from collections.abc import Awaitable, Coroutine, Iterable
 from typing import Any, TypeVar
+
+from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 T = TypeVar("T")
 
@@ -49,6 +51,22 @@ async def race(*coroutines: Coroutine[Any, Any, T]) -> T:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
     return next(task for task in tasks if task in done).result()
+
+
+async def run_all(works: Iterable[Awaitable[T]]) -> list[T]:
+    """Run coroutines together, and return their results. The first error cancels the others."""
+
+    async def run(work: Awaitable[T]) -> T:
+        return await work
+
+    with unwrap_exception_group():
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(run(work)) for work in works]
+            # Wait here, and not in the TaskGroup's exit. On older Python versions, a child task that fails during that
+            # exit leaves the current task marked as cancelled.
+            if tasks:
+                await asyncio.wait(tasks)
+    return [task.result() for task in tasks]
 
 
 async def accept_connection(listener: socket.socket) -> tuple[socket.socket, Any]:

@@ -20,10 +20,12 @@ from __future__ import annotations
 
 import functools
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from contextvars import ContextVar
 from dataclasses import dataclass
 from typing import Any, Final, ParamSpec, TypeAlias, TypeVar
+
+from swarmpy.util.aio.context import set_in_block
 
 TICK_S: Final = 10.0
 
@@ -51,14 +53,9 @@ class StallDetector:
     def stalled_s(self) -> float:
         return max((block.stalled_s for block in self.blocks), default=0.0)
 
-    @contextmanager
-    def receiving(self) -> Iterator[None]:
+    def receiving(self) -> AbstractContextManager[None]:
         """Receive the marks of the code in this block, and of the tasks that it starts."""
-        token = _current.set(self)
-        try:
-            yield
-        finally:
-            _current.reset(token)
+        return set_in_block(_current, self)
 
     def tick(self) -> None:
         """Call this every `TICK_S`."""

@@ -17,8 +17,7 @@ from swarmpy.api.v1 import ping_pb2_grpc
 from swarmpy.errors import invalid, precondition
 from swarmpy.model.networking.ping import MAX_PING_NODES, PathMeasurement
 from swarmpy.util.addresses import PROBE_PORTS, is_ip_address
-from swarmpy.util.aio.cancellation import wait_readable
-from swarmpy.util.aio.exception_groups import unwrap_exception_group
+from swarmpy.util.aio.cancellation import run_all, wait_readable
 from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.worker.machine.tcp_probes import open_probe_socket, send_probe, was_answered
 from swarmpy.worker.network.peers.echo import measure_mtu
@@ -68,10 +67,7 @@ class NodePingServicer(ping_pb2_grpc.NodePingServicer):
             blocked = () if self._overlays is None else await self._overlays.blocked_kinds(target.address)
             return PathMeasurement(PROBES, len(times_s), statistics.median(times_s), mtu, blocked)
 
-        with unwrap_exception_group():
-            async with asyncio.TaskGroup() as group:
-                tasks = [group.create_task(measure(target)) for target in targets]
-        return [task.result() for task in tasks]
+        return await run_all(map(measure, targets))
 
 
 class _RoundTrips:

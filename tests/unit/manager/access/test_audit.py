@@ -254,7 +254,7 @@ async def test_a_restore_names_its_source(audited):
     restore = VolumeTransfer("r", kind=TransferKind.RESTORE, volumes=("copy",), node_name="one", backups=backups)
     await audited.api.update(lambda tx: tx.create(VOLUME_TRANSFERS, restore))
     assert audited.records[-1].targets[0].name == "copy"
-    assert audited.records[-1].detail == "from backup 01234567 of db, made 1970-01-01T00:01:00Z; to node one"
+    assert audited.records[-1].detail == "from backup 01234567 of db, made 1970-01-01 00:01:00 UTC; to node one"
     request = restores_pb2.RestoreVolumesRequest(volumes=["a", "b"])
     assert [target.name for target in request_targets(audited.store.view(), request)] == ["a", "b"]
 

@@ -18,5 +18,5 @@ from swarmpy.model.spec.image import LocalImage
     ],
 )
 def test_untagged_image_is_listed_as_none(names: tuple[str, ...], shown: list[tuple[str, str]]) -> None:
-    rows = image_rows(LocalImage(id="sha256:ab", names=names), 0.0, no_trunc=False, digests=False)
+    rows = image_rows(LocalImage(id="sha256:ab", names=names), 0.0, no_trunc=False)
     assert [(row["Repository"], row["Tag"]) for row in rows] == shown
