@@ -108,7 +108,7 @@ def with_results(benchmarks: Sequence[Benchmark], results: Mapping[str, Result])
 
 def table(benchmarks: Sequence[Benchmark]) -> str:
     """Return the table of the recorded results, followed by a sentence on the setup of each release's rows."""
-    lines = ["| Measurement | swarmpy | Peer | Ratio | Benchmark | Release |", "|---|---|---|---|---|---|"]
+    lines = ["| Measurement | swarmpy | Peer | Ratio | Benchmark |", "|---|---|---|---|---|"]
     setups = set()
     for benchmark in benchmarks:
         for figure in benchmark.figures:
@@ -117,7 +117,7 @@ def table(benchmarks: Sequence[Benchmark]) -> str:
                 peer = _with_runtime(f"{figure.peer}: {_number(result.peer)}", result.peer_runtime)
                 ratio = f"**{result.ratio:.2f}**" if round(result.ratio, 2) > 1 else f"{result.ratio:.2f}"
                 name = f"`{benchmark.command.split()[0]}`"
-                lines.append(f"| {figure.label} | {ours} | {peer} | {ratio} | {name} | {figure.release} |")
+                lines.append(f"| {figure.label} | {ours} | {peer} | {ratio} | {name} |")
                 setups.add((figure.release, result.setup))
     sentences = [f"Release {release} was measured with {setup}." for release, setup in sorted(setups) if setup]
     return "".join(f"{line}\n" for line in (*lines, "", *sentences))

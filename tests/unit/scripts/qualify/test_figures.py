@@ -72,7 +72,7 @@ def test_the_table_names_the_runtimes_and_the_setup_of_a_new_result():
         benchmarks(Result(1, 1, "s", "runc", "runc", "1 core")), figures.parse_results([line])
     )
     assert figures.table(updated).splitlines()[2:] == [
-        f"| requests | 1 s (crun) | HAProxy: 2 (runc) | 0.50 | `web` | {__version__} |",
+        "| requests | 1 s (crun) | HAProxy: 2 (runc) | 0.50 | `web` |",
         "",
         f"Release {__version__} was measured with 2 cores.",
     ]
