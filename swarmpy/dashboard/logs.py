@@ -7,7 +7,6 @@ import math
 import re
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
-from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple, Self
 
 import click
@@ -18,6 +17,7 @@ from swarmpy.client import LogBatch, LogLine, SwarmError
 from swarmpy.dashboard.ansi import Span, mark, parse_spans
 from swarmpy.dashboard.formatting import logs_link
 from swarmpy.dashboard.state import ClusterState
+from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.model.logs.requests import RequestFilter, RequestKind
 from swarmpy.model.spec.pattern import parse_pattern
@@ -280,5 +280,4 @@ async def log_file(state: ClusterState, request: LogRequest) -> AsyncGenerator[b
 
 def _file_line(line: LogLine, request: LogRequest) -> bytes:
     source = _source(line) if request.requests is None else line.service
-    at = datetime.fromtimestamp(line.at, UTC)
-    return f"{at:%Y-%m-%dT%H:%M:%S.%fZ} {source}@{line.node_name} | ".encode() + line.data + b"\n"
+    return f"{format_timestamp(line.at)} {source}@{line.node_name} | ".encode() + line.data + b"\n"

@@ -18,7 +18,7 @@ def format_ago(at: float, now: float) -> str:
 
 def format_timestamp(at: float) -> str:
     """Return the wall time `at` in ISO 8601, UTC, as Docker's JSON has it; empty where it is not known."""
-    return datetime.fromtimestamp(at, UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ") if at > 0 else ""
+    return datetime.fromtimestamp(at, UTC).isoformat("T", "microseconds").replace("+00:00", "Z") if at > 0 else ""
 
 
 def format_timestamp_or_zero(at: float) -> str:

@@ -29,6 +29,11 @@ def frame(stream: int, data: bytes) -> bytes:
     return _HEADER.pack(stream, len(data)) + data
 
 
+def _details(node_id: str, service_id: str, task_id: str) -> bytes:
+    prefix = "com.docker.swarm"
+    return f"{prefix}.node.id={node_id},{prefix}.service.id={service_id},{prefix}.task.id={task_id} ".encode()
+
+
 def content_type(version: tuple[int, int], *, tty: bool) -> str:
     """Return the content type of an output stream. Clients before API 1.42 know only the raw type."""
     return RAW if tty or version < (1, 42) else MULTIPLEXED
@@ -81,8 +86,7 @@ class LogQuery:
 
     def encode_line(self, line: LogLine, service_id: str, *, tty: bool) -> bytes:
         """Encode a service log line. With `details` it carries the node, service and task IDs, which the CLI parses."""
-        ids = {"node": line.node_id, "service": service_id, "task": line.task_id} if self.details else {}
-        details = ",".join(f"com.docker.swarm.{kind}.id={value}" for kind, value in ids.items())
+        details = _details(line.node_id, service_id, line.task_id) if self.details else b""
         end = b"" if line.partial else b"\n"
-        data = self.timestamp_prefix(line.at) + (f"{details} ".encode() if details else b"") + line.data + end
+        data = self.timestamp_prefix(line.at) + details + line.data + end
         return data if tty else frame(STDERR if line.stderr else STDOUT, data)

@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Iterable
-from dataclasses import dataclass
 from typing import Final
 
 from swarmpy.model.logs.search import LogContext
@@ -22,8 +21,7 @@ from swarmpy.worker.logs.format import LogLine
 MAX_HELD_BYTES: Final = 1 << 20
 
 
-@dataclass(frozen=True, slots=True)
-class GroupStart(LogLine):
+class GroupStart(LogLine, frozen=True):
     """A selected line that does not directly follow another selected line of its log."""
 
 

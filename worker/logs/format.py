@@ -5,8 +5,9 @@ from __future__ import annotations
 import datetime
 import enum
 from collections.abc import Sequence
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from swarmpy.model.logs.long_lines import PART_BYTES, is_partial_line, split_line
 
@@ -25,8 +26,7 @@ _NAME: Final = {Stream.STDOUT: b"stdout", Stream.STDERR: b"stderr"}
 _STREAM: Final = {name: stream for stream, name in _NAME.items()}
 
 
-@dataclass(frozen=True, slots=True)
-class LogLine:
+class LogLine(msgspec.Struct, frozen=True, gc=False):
     """A log entry. `at` is Unix time. `data` ends in a newline, except in a fragment or unterminated final output."""
 
     at: float

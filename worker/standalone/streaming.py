@@ -164,11 +164,10 @@ async def stream_logs(api: ContainerApi, request: pb.ContainerLogsRequest) -> As
     with api.manager.subscribe(container_id, changed):
         async with aclosing(reading) as parts:
             async for part in parts:
-                rows = [
-                    pb.ContainerLogLine(at=line.at, stderr=line.stream is Stream.STDERR, data=line.data)
-                    for line in part
-                ]
-                yield pb.ContainerLogsResponse(lines=rows)
+                response = pb.ContainerLogsResponse()
+                for line in part:
+                    response.lines.add(at=line.at, stderr=line.stream is Stream.STDERR, data=line.data)
+                yield response
 
 
 async def _wait_for_final_output(api: ContainerApi, container_id: str) -> None:

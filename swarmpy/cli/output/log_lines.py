@@ -54,6 +54,9 @@ class LogLineMerger:
         Args:
             data: a line, part of a long line, or a program's final output without a newline.
         """
+        if not self._waiting and not self._mid_line:
+            self._write_chunk(source, head, data)
+            return
         self._waiting.append(_LogChunk(source, head, data))
         self._waiting_bytes += len(data)
         self._write_ready()
@@ -71,16 +74,14 @@ class LogLineMerger:
             part = self._waiting[index]
             del self._waiting[index]
             self._waiting_bytes -= len(part.data)
-            if self._at_line_start:
-                self._write(part.head)
-            elif part.source != self._last_source:
-                self._write(b"\n" + part.head)
-            self._write(part.data)
-            self._last_source, self._at_line_start, self._mid_line = (
-                part.source,
-                part.data.endswith(b"\n"),
-                is_partial_line(part.data),
-            )
+            self._write_chunk(part.source, part.head, part.data)
+
+    def _write_chunk(self, source: str, head: bytes, data: bytes) -> None:
+        if not self._at_line_start:
+            head = b"" if source == self._last_source else b"\n" + head
+        self._write(head + data)
+        self._last_source, self._at_line_start = source, data.endswith(b"\n")
+        self._mid_line = not self._at_line_start and is_partial_line(data)
 
     def _next_index(self) -> int | None:
         """Return the queue index of the next chunk that can be written, or None."""

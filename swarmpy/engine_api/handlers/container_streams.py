@@ -12,6 +12,7 @@ from typing import TypeAlias
 from aiohttp import web
 
 from swarmpy.client.containers import WaitFor
+from swarmpy.client.log_lines import LogLine
 from swarmpy.client.sessions import ContainerSession, Ended, Output, Ready
 from swarmpy.docker_json.container_request import validate_terminal_size
 from swarmpy.docker_json.container_summary import container_labels
@@ -190,13 +191,15 @@ async def logs(call: ApiCall) -> web.StreamResponse:
         raise ApiError(501, "configured logging driver does not support reading")
     tty = container.config.task.container.tty
     details = f"{_details(container)} ".encode() if query.details else b""
+
+    def encode(line: LogLine) -> bytes:
+        data = query.timestamp_prefix(line.at) + details + line.data
+        return data if tty else frame(STDERR if line.stderr else STDOUT, data)
+
     found = call.client.containers.logs(ref, follow=query.follow, tail=query.tail, since=query.since, until=query.until)
     async with call.stream(content_type(call.version, tty=tty)) as response, contextlib.aclosing(found) as batches:
         async for lines in batches:
-            for one_line in lines:
-                if query.wants(stderr=one_line.stderr):
-                    data = query.timestamp_prefix(one_line.at) + details + one_line.data
-                    await response.write(data if tty else frame(STDERR if one_line.stderr else STDOUT, data))
+            await response.write(b"".join(encode(line) for line in lines if query.wants(stderr=line.stderr)))
         return response
 
 

@@ -221,7 +221,6 @@ async def send_logs(call: ApiCall, service: Service, ref: str) -> web.StreamResp
     found = call.client.logs(ref, follow=query.follow, tail=query.tail, since=query.since, until=query.until)
     async with call.stream(content_type(call.version, tty=tty)) as response, contextlib.aclosing(found) as batches:
         async for batch in batches:
-            for line in batch.lines:
-                if query.wants(stderr=line.stderr):
-                    await response.write(query.encode_line(line, service.id, tty=tty))
+            wanted = (line for line in batch.lines if query.wants(stderr=line.stderr))
+            await response.write(b"".join(query.encode_line(line, service.id, tty=tty) for line in wanted))
         return response

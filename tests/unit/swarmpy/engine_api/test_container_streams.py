@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
 from typing import Any
 
+import pytest
 from aiohttp.test_utils import TestClient
 from msgspec.structs import replace
 
+from swarmpy.client import LogLine
+from swarmpy.engine_api.output import STDOUT, frame
 from swarmpy.model.spec.container import ContainerConfig
 from swarmpy.model.spec.service_spec import LogDriver, TaskSpec
 from tests.unit.swarmpy.engine_api.test_containers import WEB, Node, http, node, said
@@ -29,3 +33,17 @@ async def test_stats_of_stopped_container_return_immediately(http: TestClient[An
     status, told = await said(http, "GET", "/containers/web/stats?stream=0")
     assert (status, told["name"], told["read"][:4], told["memory_stats"]) == (200, "/web", "0001", {})
     assert set(told["blkio_stats"].values()) == {None}
+
+
+async def test_a_batch_of_log_lines_is_one_write(
+    node: Node, http: TestClient[Any, Any], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def logs(ref: str, **_: object) -> AsyncIterator[list[LogLine]]:
+        for stderr in (False, True, False):
+            yield [LogLine(task_id="", node_id="", at=1.0, data=b"line\n", stderr=stderr)] * 100
+
+    monkeypatch.setattr(node.containers, "logs", logs, raising=False)
+    response = await http.get("/containers/web/logs?stdout=1")
+    chunks = [chunk async for chunk in response.content.iter_chunks()]
+    assert b"".join(data for data, _ in chunks) == frame(STDOUT, b"line\n") * 200
+    assert sum(ends_chunk for _, ends_chunk in chunks) <= 2
