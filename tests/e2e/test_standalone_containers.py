@@ -164,6 +164,8 @@ async def test_exec_attach_top_stats_and_pause(node: Node, image: str) -> None:
     assert (done.status, done.out) == (9, "red big\n/www\n")
     echoed = await node.cli("exec", "-i", "busy", "cat", stdin=b"typed\n")
     assert (echoed.status, echoed.out) == (0, "typed\n")
+    large = "".join(f"{number}\n" for number in range(600_000))  # more than all the pipes hold
+    assert (await node.cli("exec", "-i", "busy", "cat", stdin=large.encode())).out == large
     assert "sh -c" in (await node.cli("top", "busy")).out
     figures = (await node.cli("stats", "--no-stream", "--format", "{{.Name}} {{.MemUsage}}")).out
     assert figures.startswith("busy ")

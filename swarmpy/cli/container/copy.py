@@ -233,7 +233,7 @@ async def stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterato
 
     def work() -> None:
         try:
-            with os.fdopen(write_fd, "wb") as out:
+            with os.fdopen(write_fd, "wb", buffering=_CHUNK_BYTES) as out:
                 write(out)
         except BrokenPipeError:
             pass  # the reader stopped and reports its own error
@@ -243,7 +243,7 @@ async def stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterato
     thread = threading.Thread(target=work, name="pack", daemon=True)
     thread.start()
     try:
-        with os.fdopen(read_fd, "rb", buffering=0) as source:
+        with os.fdopen(read_fd, "rb") as source:  # buffered, so that a chunk is larger than the pipe
             while chunk := await asyncio.to_thread(source.read, _CHUNK_BYTES):
                 yield chunk
     finally:

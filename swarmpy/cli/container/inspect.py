@@ -16,6 +16,7 @@ from swarmpy.model.states import MountType
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.model.storage.volume import LocalVolume
 
 
 @click.command()
@@ -25,17 +26,24 @@ if TYPE_CHECKING:
 @click.pass_obj
 def inspect(session: Session, refs: Sequence[str], size: bool, format_: str) -> int:
     """Show containers in detail."""
-    found, failed = collect_each(session, refs, lambda client, ref: inspect_container(client, ref, size=size))
+    found, failed = collect_each(session, refs, ContainerInspector(size=size).inspect)
     show_objects(session, [document for _, document in found], format_=format_)
     return failed
 
 
-async def inspect_container(client: Client, ref: str, *, size: bool = False) -> dict[str, Any]:
-    """Return the `inspect` JSON document for a container."""
-    container = await client.containers.get(ref, size=size)
-    has_volumes = any(mount.type is MountType.VOLUME for mount in container.mounts)
-    volumes = await client.volumes.list() if has_volumes else ()
-    driver = (await client.node.info()).description.storage_driver
-    return container_document(
-        with_drivers(container, volumes), {volume.name: volume.mountpoint for volume in volumes}, driver
-    )
+class ContainerInspector:
+    """Builds the `inspect` documents of one command. It reads the node's volumes and storage driver only once."""
+
+    def __init__(self, *, size: bool = False) -> None:
+        self._size = size
+        self._volumes: Sequence[LocalVolume] = ()
+        self._driver: str | None = None
+
+    async def inspect(self, client: Client, ref: str) -> dict[str, Any]:
+        container = await client.containers.get(ref, size=self._size)
+        if not self._volumes and any(mount.type is MountType.VOLUME for mount in container.mounts):
+            self._volumes = await client.volumes.list()
+        if self._driver is None:
+            self._driver = (await client.node.info()).description.storage_driver
+        mountpoints = {volume.name: volume.mountpoint for volume in self._volumes}
+        return container_document(with_drivers(container, self._volumes), mountpoints, self._driver)

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 FORWARDED_SIGNALS: Final = ("SIGHUP", "SIGINT", "SIGQUIT", "SIGTERM", "SIGUSR1", "SIGUSR2", "SIGCONT")
 MAX_STOP_SIGNALS: Final = 3
 """Number of SIGINT or SIGTERM signals after which the CLI exits anyway, since PID 1 may ignore them."""
-_READ_BYTES: Final = 64 * 1024
+_READ_BYTES: Final = 256 * 1024
 _STDIN_QUEUE_SIZE: Final = 16
 
 

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 import click
 
 from swarmpy.cli.batch import collect_each
-from swarmpy.cli.container.inspect import inspect_container as look_at_container
+from swarmpy.cli.container.inspect import ContainerInspector
 from swarmpy.cli.data_commands import config_inspect_document
 from swarmpy.cli.output.formats import show_objects
 from swarmpy.cli.session import Session
@@ -84,7 +83,6 @@ async def _inspect_secret(client: Client, ref: str) -> Document:
 
 
 INSPECTORS: Final[Mapping[str, Inspector]] = {
-    "container": look_at_container,
     "image": _inspect_image,
     "network": _inspect_network,
     "volume": _inspect_volume,
@@ -94,19 +92,21 @@ INSPECTORS: Final[Mapping[str, Inspector]] = {
     "secret": _inspect_secret,
     "config": _inspect_config,
 }
-"""Lookup functions by object type, in Docker's order. The first match is shown."""
+"""Lookup functions for the types after `container`, in Docker's order. The first match is shown."""
 
 
 @click.command()
 @click.option("-f", "--format", "format_", default="", metavar="FORMAT", help="Output format: `json` or a Go template.")
 @click.option("-s", "--size", is_flag=True, help="Include the size of a container's writable layer.")
-@click.option("--type", "kind", type=click.Choice(tuple(INSPECTORS)), help="Only inspect objects of this type.")
+@click.option(
+    "--type", "kind", type=click.Choice(("container", *INSPECTORS)), help="Only inspect objects of this type."
+)
 @click.argument("refs", metavar="NAME|ID...", nargs=-1, required=True)
 @click.pass_obj
 def inspect(session: Session, refs: Sequence[str], format_: str, size: bool, kind: str | None) -> int:
     """Show containers, images, networks, volumes, nodes, services, tasks, secrets and configs in detail."""
 
-    inspectors: dict[str, Inspector] = {**INSPECTORS, "container": partial(look_at_container, size=size)}
+    inspectors: dict[str, Inspector] = {"container": ContainerInspector(size=size).inspect, **INSPECTORS}
 
     async def inspect_one(client: Client, ref: str) -> Document:
         if kind is not None:
