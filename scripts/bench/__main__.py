@@ -57,8 +57,6 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "autoscaling": {"busybox": "busybox-static", "haproxy": "haproxy"},
     "backup": {"busybox": "busybox-static", "restic": "restic"},
     "backup_pause": {"restic": "restic"},
-    "backup_file": {"busybox": "busybox-static", "restic": "restic"},
-    "build": {"busybox": "busybox-static", "buildah": "buildah"},
     "deploy": {"busybox": "busybox-static", "buildah": "buildah", "docker-registry": "docker-registry"},
     "dns": {"dnsperf": "dnsperf", "dnsmasq": "dnsmasq-base"},
     "features": {"busybox": "busybox-static", "buildah": "buildah", "restic": "restic"},

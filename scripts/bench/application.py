@@ -32,12 +32,7 @@ class Application:
         (self.context / "Dockerfile").write_text(_DOCKERFILE)
         self.edit()
         _write_base(self.base_archive, base_megabytes)
-        storage = directory / "storage.conf"
-        storage.write_text(
-            f"[storage]\ndriver = 'overlay'\nrunroot = '{directory}/run'\ngraphroot = '{directory}/graph'\n"
-            "[storage.options.overlay]\nskip_mount_home = 'true'\n"
-        )
-        self.environ = {**os.environ, "CONTAINERS_STORAGE_CONF": str(storage), "DOCKER_CONFIG": str(directory)}
+        self.environ = {**os.environ, **buildah_storage(directory), "DOCKER_CONFIG": str(directory)}
         (directory / "config.json").write_text("{}")
 
     def checkout(self, name: str) -> Application:
@@ -57,6 +52,15 @@ class Application:
         self.version += 1
         rest = random.Random(0).randbytes(_SOURCE_BYTES // 2).hex()
         (self.context / "version").write_text(f"{self.version}\n{rest}\n")
+
+
+def buildah_storage(directory: Path) -> dict[str, str]:
+    """Return the environment variables that give buildah a private storage under `directory`."""
+    (storage := directory / "storage.conf").write_text(
+        f"[storage]\ndriver = 'overlay'\nrunroot = '{directory}/run'\ngraphroot = '{directory}/graph'\n"
+        "[storage.options.overlay]\nskip_mount_home = 'true'\n"
+    )
+    return {"CONTAINERS_STORAGE_CONF": str(storage)}
 
 
 def _write_base(path: Path, megabytes: int) -> None:

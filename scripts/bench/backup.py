@@ -2,15 +2,12 @@
 
     python -m scripts.bench backup [--megabytes 5000] [--small-files 0] [--no-comparison]
     python -m scripts.bench backup --trial --megabytes 0 --small-files 100000 [--delay-ms 40]
-    python -m scripts.bench backup --pause-after-hours 8760 [--append-only] [--delay-ms 40]
 
 Needs root, restic 0.18, and disk space for five copies. The data is incompressible, and the target is a directory. Both
 sides start without a repository, and our restore includes stopping and starting the task.
 
-The other two forms need rclone, whose REST server is their target, behind a proxy that delays each request. `--trial`
-compares `backup verify` with `restic restore`, and a backup during a trial restore with one alone.
-`--pause-after-hours` compares the pause in a new repository with that after so many hourly backups, which are kept
-forever. The last weekly maintenance was a week ago; with `--append-only`, there has never been any.
+`--trial` compares `backup verify` with `restic restore`, and a backup during a trial restore with one alone. It needs
+rclone, whose REST server is its target, behind a proxy that delays each request.
 """
 
 from __future__ import annotations
@@ -23,7 +20,7 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import AsyncIterator, Awaitable, Sequence
+from collections.abc import AsyncIterator, Awaitable
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -36,28 +33,20 @@ from scripts.bench.move import VOLUME, count_sessions, data_dir, fill
 from scripts.bench.report import print_table, report
 from scripts.cluster import Node
 from swarmpy.backup.restic.process import build_command
-from swarmpy.backup.restic.repository import WORK_DIRECTORY, open_repository
 from swarmpy.client import BackupMode, BackupPolicy, BackupWork, Client
 from swarmpy.linux import proc
-from swarmpy.manager.backups.plan import TRIAL_INTERVAL_S
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
-from swarmpy.model.storage.backup_target import TargetCredentials
 from swarmpy.security.recovery_key import repository_access
 from tests.support.backup_servers import rest_server
 from tests.support.heartbeats import fast_heartbeats
-from tests.support.overlay_swarm import SLEEP, OverlaySwarm, service
-from tests.support.restic_repositories import add_history
+from tests.support.overlay_swarm import OverlaySwarm, service
 from tests.support.target_proxy import TargetProxy, proxy_for
 
 SPEED_TARGET: Final = 0.9
 TRIAL_TARGET: Final = 2.0
-PAUSE_TARGET: Final = 1.5
 _SAMPLE_INTERVAL_S: Final = 0.5
 _POLL_INTERVAL_S: Final = 0.01
-_PAUSES: Final = 3
-_HOURS_BETWEEN_PRUNES: Final = round(TRIAL_INTERVAL_S / 3600)
-_WRITER: Final = ("sh", "-c", "trap exit TERM; while :; do echo >> /d/rows; usleep 10000; done")
 
 
 async def timed(work: Awaitable[object]) -> float:
@@ -143,37 +132,24 @@ class RemoteTarget:
     proxy: TargetProxy
     directory: Path
 
-    async def restic(self, *arguments: str, is_remote: bool = False) -> str:
-        """Run restic directly on the repository's files, with the node's cache.
-
-        With `is_remote`, run it through the proxy and without that cache.
-        """
+    async def restic(self, *arguments: str) -> str:
+        """Run restic through the proxy, without the node's cache."""
         access = repository_access(self.proxy.target, VOLUME)
-        work_dir = self.directory.parent if is_remote else self.node.state_dir / WORK_DIRECTORY
         with contextlib.ExitStack() as cleanup:
-            restic = build_command("restic", access, work_dir, os.environ, cleanup)
-            location = () if is_remote else ("--repo", str(self.directory))
-            async with restic.start(*location, *arguments, wrapper=self.node.location.nsenter) as output:
+            restic = build_command("restic", access, self.directory.parent, os.environ, cleanup)
+            async with restic.start(*arguments, wrapper=self.node.location.nsenter) as output:
                 return (await output.read()).decode()
 
 
 @contextlib.asynccontextmanager
-async def remote_target(
-    command: Sequence[str],
-    megabytes: int = 0,
-    small_files: int = 0,
-    *,
-    keep_s: float = BackupPolicy().keep_s,
-    is_append_only: bool = False,
-) -> AsyncIterator[RemoteTarget]:
-    policy = BackupPolicy(schedule="@yearly", keep_s=keep_s, max_pause_s=120.0)
-    server_options = ["--append-only"] if is_append_only else []
+async def remote_target(megabytes: int, small_files: int) -> AsyncIterator[RemoteTarget]:
+    policy = BackupPolicy(schedule="@yearly", max_pause_s=120.0)
     async with OverlaySwarm(1) as swarm:
         node, client = swarm.manager, swarm.client
-        with rest_server(swarm.root, *server_options) as target, proxy_for(target, node.location.netns) as proxy:
+        with rest_server(swarm.root) as target, proxy_for(target, node.location.netns) as proxy:
             url, key = proxy.target.url, target.recovery_key
             await client.backups.add_target("main", url, credentials=target.credentials, recovery_key=key)
-            spec = service("db", command=command, mounts=(Mount(type=MountType.VOLUME, source=VOLUME, target="/d"),))
+            spec = service("db", mounts=(Mount(type=MountType.VOLUME, source=VOLUME, target="/d"),))
             await swarm.create(replace(spec, backup=policy))
             await swarm.running("db", 1)
             await asyncio.to_thread(fill, data_dir(node), megabytes, small_files)
@@ -198,7 +174,7 @@ async def time_until_running(client: Client, work: BackupWork) -> float:
 
 
 async def measure_trial(megabytes: int, small_files: int, delay_s: float) -> None:
-    async with remote_target(SLEEP, megabytes, small_files) as target:
+    async with remote_target(megabytes, small_files) as target:
         client, proxy, rows = target.node.client, target.proxy, {}
         proxy.delay_s = delay_s
 
@@ -207,7 +183,7 @@ async def measure_trial(megabytes: int, small_files: int, delay_s: float) -> Non
             rows[name] = await timed(work), len(proxy.requests)
 
         restore = ("restore", "--no-lock", "--tag=backup", f"--target={target.directory.with_name('out')}", "latest")
-        await add_row("restic restore", target.restic(*restore, is_remote=True))
+        await add_row("restic restore", target.restic(*restore))
         await add_row("trial restore", verify(client))
         await add_row("backup", back_up(client))
         await wait_for_trials(client)
@@ -222,79 +198,16 @@ async def measure_trial(megabytes: int, small_files: int, delay_s: float) -> Non
     report("backup_start_during_trial", delay.result(), None, "s", **extra)
 
 
-async def time_pause(target: RemoteTarget) -> tuple[float, int]:
-    """Make a backup. Return the longest time without a write to the volume, and the requests in that time."""
-    gaps, rows, started_s = [], data_dir(target.node) / "rows", time.monotonic()
-    async with asyncio.TaskGroup() as group:
-        saving, size_bytes = group.create_task(back_up(target.node.client)), 0
-        written_s, requests = time.monotonic(), len(target.proxy.requests)
-        while not saving.done():
-            if size_bytes != (size_bytes := rows.stat().st_size):
-                gaps.append((time.monotonic() - written_s, len(target.proxy.requests) - requests))
-                written_s, requests = time.monotonic(), len(target.proxy.requests)
-            await asyncio.sleep(_POLL_INTERVAL_S)
-    print(f"backup: {time.monotonic() - started_s:.1f} s, with a pause of {max(gaps)[0]:.2f} s", flush=True)
-    await wait_for_trials(target.node.client)
-    return max(gaps)
-
-
-async def age_repository(target: RemoteTarget, hours: int, *, is_maintained: bool) -> None:
-    """Add the history of hourly backups, up to the moment before the next weekly maintenance.
-
-    Earlier weeks are generated without their warm-up snapshots, and are then pruned as they are after a trial restore.
-    """
-    latest = (await target.node.client.backups.points(VOLUME))[-1]
-    key, snapshot = await target.restic("cat", "masterkey"), await target.restic("cat", "snapshot", latest.id)
-    add, recent_hours = partial(add_history, target.directory, key, snapshot), hours
-    if is_maintained:
-        recent_hours = min(hours, _HOURS_BETWEEN_PRUNES)
-        await asyncio.to_thread(add, range(recent_hours + 1, hours + 1), is_pruned=True)
-        access = replace(
-            repository_access(target.proxy.target, VOLUME),
-            url=str(target.directory.parent),
-            credentials=TargetCredentials(),
-        )
-        async with open_repository(access, target.node.state_dir, "bench") as repository:
-            await repository.free_space(has_retention=False)
-    await asyncio.to_thread(add, range(1, recent_hours + 1))
-    # Fill restic's cache, as it would be if the node had made these backups itself.
-    await target.restic("stats", "--mode=raw-data")
-    await asyncio.to_thread(os.sync)
-
-
-async def measure_pause(hours: int, delay_s: float, *, is_append_only: bool) -> None:
-    async with remote_target(_WRITER, keep_s=0.0, is_append_only=is_append_only) as target:
-
-        async def median_pause() -> tuple[float, int, int]:
-            index_files = len(list((target.directory / "index").iterdir()))
-            return *sorted([await time_pause(target) for _ in range(_PAUSES)])[_PAUSES // 2], index_files
-
-        target.proxy.delay_s = delay_s
-        new = await median_pause()
-        await age_repository(target, hours, is_maintained=not is_append_only)
-        old = await median_pause()
-    headers = ["repository", "median pause s", "requests", "index files"]
-    print_table(headers, [("new", *new), (f"after {hours} backups", *old)])
-    extra = {"hours": hours, "delay_s": delay_s, "append_only": is_append_only}
-    report("backup_pause", old[0], new[0], "s", target=PAUSE_TARGET, **extra)
-
-
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--megabytes", type=int, default=5000)
     parser.add_argument("--small-files", type=int, default=0)
     parser.add_argument("--no-comparison", action="store_true", help="do not run restic by hand")
     parser.add_argument("--trial", action="store_true", help="measure the trial restore instead")
-    parser.add_argument("--pause-after-hours", type=int, default=0, help="measure the pause instead")
-    parser.add_argument("--append-only", action="store_true", help="measure it in a target without maintenance")
-    parser.add_argument("--delay-ms", type=float, default=40.0, help="the delay of each request, for those two")
+    parser.add_argument("--delay-ms", type=float, default=40.0, help="the delay of each request, for --trial")
     options = parser.parse_args()
     if options.trial:
         asyncio.run(measure_trial(options.megabytes, options.small_files, options.delay_ms / 1000))
-    elif options.pause_after_hours:
-        asyncio.run(
-            measure_pause(options.pause_after_hours, options.delay_ms / 1000, is_append_only=options.append_only)
-        )
     else:
         asyncio.run(measure(options.megabytes, options.small_files, compare=not options.no_comparison))
     return 0

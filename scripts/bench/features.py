@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from scripts.bench.dockers import docker_unavailable_reason
-from scripts.bench.feature_timing import containers, services
+from scripts.bench.feature_timing import containers, data, images, services
 from scripts.bench.feature_timing.harness import Bench, new_bench
 from scripts.bench.report import print_table
 
@@ -25,6 +25,11 @@ GROUPS: Final[Mapping[str, Callable[[Bench], Awaitable[None]]]] = {
     "services": services.services,
     "stacks": services.stacks,
     "logs": services.logs,
+    "build": images.builds,
+    "images": images.images,
+    "volumes": data.volumes,
+    "backups": data.backups,
+    "files": data.files,
 }
 
 
