@@ -15,7 +15,7 @@ import posixpath
 import stat
 import tarfile
 from collections.abc import Iterator
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import IO, Final, cast
 
 from swarmpy.errors import Code, SwarmError, invalid
@@ -51,31 +51,30 @@ def pack(path: Path, name: str, out: IO[bytes]) -> None:
     Raises:
         OSError: `path` does not exist, or a file cannot be read.
     """
-    seen: dict[tuple[int, int], str] = {}
-    stack: list[tuple[Path, str, Iterator[str]]] = [(path, name, iter([""]))]  # directories and their remaining names
-    with tarfile.open(fileobj=out, mode="w|", format=tarfile.PAX_FORMAT) as archive:
-        while stack:
-            directory, prefix, names = stack[-1]
-            if (child_name := next(names, None)) is None:
-                stack.pop()
+    seen: dict[tuple[int, int], str] = {}  # the first name of each hard-linked inode
+    stack = [("", "", iter([os.fspath(path)]))]  # each directory's path, name in the archive, and remaining entries
+    while stack:
+        directory, prefix, names = stack[-1]
+        if (child := next(names, None)) is None:
+            stack.pop()
+            continue
+        entry, entry_name = posixpath.join(directory, child), posixpath.join(prefix, child) if directory else name
+        try:  # errors can be skipped only before the entry is written; later ones would corrupt the archive
+            status = os.lstat(entry)
+            if stat.S_ISSOCK(status.st_mode):
                 continue
-            entry, entry_name = directory / child_name, posixpath.join(prefix, child_name) if child_name else prefix
-            try:  # errors can be skipped only before the entry is written; later ones would corrupt the archive
-                status = entry.lstat()
-                if stat.S_ISSOCK(status.st_mode):
-                    continue
-                info = build_tar_info(entry, entry_name, status)
-                data = open(entry, "rb", opener=_open_without_following) if info.isreg() else None  # noqa: SIM115 (closed below)
-            except (FileNotFoundError, NotADirectoryError):
-                if not child_name:
-                    raise
-                continue
-            if info.isdir():
-                stack.append((entry, entry_name, _names_if_present(entry)))
-            with data or contextlib.nullcontext():
-                if entry_name:
-                    _add_entry(archive, info, data, seen)
-                    clear_member_cache(archive)
+            info = build_tar_info(entry, entry_name, status)
+            data = io.FileIO(entry, opener=_open_without_following) if info.isreg() else None
+        except (FileNotFoundError, NotADirectoryError):
+            if not directory:
+                raise
+            continue
+        if info.isdir():
+            stack.append((entry, entry_name, _names_if_present(Path(entry))))
+        with data or contextlib.nullcontext():
+            if entry_name:
+                _write_entry(out, info, data, seen)
+    out.write(bytes(2 * tarfile.BLOCKSIZE))
 
 
 def _names_if_present(directory: Path) -> Iterator[str]:
@@ -93,24 +92,30 @@ def _open_without_following(path: str, _flags: int) -> int:
     return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
-def _add_entry(
-    archive: tarfile.TarFile, info: tarfile.TarInfo, data: IO[bytes] | None, seen: dict[tuple[int, int], str]
+def _write_entry(
+    out: IO[bytes], info: tarfile.TarInfo, data: io.FileIO | None, seen: dict[tuple[int, int], str]
 ) -> None:
-    """Write one entry. `seen` maps each hard-linked inode to its first name in the archive."""
-    if data is None:
-        archive.addfile(info)
-        return
-    status = os.fstat(data.fileno())
-    first = seen.setdefault((status.st_dev, status.st_ino), info.name) if status.st_nlink > 1 else info.name
-    if first != info.name:
-        info.type, info.linkname = tarfile.LNKTYPE, first
-        archive.addfile(info)
-        return
-    info.size = status.st_size
-    archive.addfile(info, _FixedSizeReader(data, info.size))
+    """Write one entry. A file that grows meanwhile is truncated, and one that shrinks is padded with zeros.
+
+    `TarFile.addfile` would copy the data several times, in pieces of 10 kB.
+    """
+    if data is not None:
+        status = os.fstat(data.fileno())
+        first = seen.setdefault((status.st_dev, status.st_ino), info.name) if status.st_nlink > 1 else info.name
+        if first == info.name:
+            info.size = status.st_size
+        else:
+            info.type, info.linkname = tarfile.LNKTYPE, first
+    out.write(info.tobuf(tarfile.PAX_FORMAT))
+    remaining_bytes = info.size
+    while data is not None and remaining_bytes:
+        wanted_bytes = min(remaining_bytes, _CHUNK_BYTES)
+        out.write(chunk := data.read(wanted_bytes) or bytes(wanted_bytes))
+        remaining_bytes -= len(chunk)
+    out.write(bytes(-info.size % tarfile.BLOCKSIZE))
 
 
-def build_tar_info(path: Path, name: str, status: os.stat_result) -> tarfile.TarInfo:
+def build_tar_info(path: Path | str, name: str, status: os.stat_result) -> tarfile.TarInfo:
     """Return the tar header for a file, named `name`. The caller must set the size of a regular file."""
     info = tarfile.TarInfo(name)
     mode = status.st_mode
@@ -119,28 +124,13 @@ def build_tar_info(path: Path, name: str, status: os.stat_result) -> tarfile.Tar
     if stat.S_ISDIR(mode):
         info.type = tarfile.DIRTYPE
     elif stat.S_ISLNK(mode):
-        info.type, info.linkname = tarfile.SYMTYPE, str(path.readlink())
+        info.type, info.linkname = tarfile.SYMTYPE, os.readlink(path)  # noqa: PTH115 (Path would normalize it)
     elif stat.S_ISFIFO(mode):
         info.type = tarfile.FIFOTYPE
     elif stat.S_ISCHR(mode) or stat.S_ISBLK(mode):
         info.type = tarfile.CHRTYPE if stat.S_ISCHR(mode) else tarfile.BLKTYPE
         info.devmajor, info.devminor = os.major(status.st_rdev), os.minor(status.st_rdev)
     return info
-
-
-class _FixedSizeReader:
-    """A reader that yields exactly the declared size: it truncates a file that grows and zero-pads one that shrinks."""
-
-    def __init__(self, file: IO[bytes], size: int) -> None:
-        self._file = file
-        self._remaining_bytes = size
-
-    def read(self, size: int = -1) -> bytes:
-        wanted = self._remaining_bytes if size < 0 else min(size, self._remaining_bytes)
-        data = self._file.read(wanted)
-        data += bytes(wanted - len(data))
-        self._remaining_bytes -= len(data)
-        return data
 
 
 class UntrustedTar(tarfile.TarFile):
@@ -271,12 +261,12 @@ class _Extractor:
 
     def _destination_path(self, name: str) -> Path | None:
         """Return the destination path of an entry, or None for the target directory itself."""
-        parts = [part for part in PurePosixPath(name).parts if part not in ("/", ".")]
+        parts = [part for part in name.split("/") if part not in ("", ".")]
         if ".." in parts:
             raise invalid(f"the archive's entry {name!r} escapes the target directory")
         if self._rename and parts:
             parts[0] = self._rename
-        return self._target.joinpath(*parts) if parts else None
+        return self._target / "/".join(parts) if parts else None
 
     def _ensure_directory(self, directory: Path) -> None:
         """Create a directory and its parents if they are missing.

@@ -117,6 +117,19 @@ def test_file_that_shrinks_is_padded_to_its_declared_size(tmp_path: Path) -> Non
     assert (target / "shrinks").read_bytes() == b"x" * 500_000 + bytes(500_000)
 
 
+def test_large_file_is_packed_in_large_writes(tmp_path: Path) -> None:
+    sizes = []
+
+    class Counting(io.BytesIO):
+        def write(self, data: ReadableBuffer) -> int:
+            sizes.append(size := super().write(data))
+            return size
+
+    (file := tmp_path / "large").write_bytes(bytes(4 << 20))
+    tar.pack(file, "large", Counting())
+    assert sum(sizes) > 4 << 20 and len(sizes) < 10
+
+
 def test_packing_a_missing_path_fails(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         tar.pack(tmp_path / "absent", "absent", io.BytesIO())
@@ -141,6 +154,13 @@ def test_path_traversal_is_rejected(tmp_path: Path, name: str) -> None:
 def test_absolute_name_stays_inside_the_target(tmp_path: Path) -> None:
     tar.unpack(hostile(("/etc/passwd", {}), data=b"mine"), tmp_path)
     assert (tmp_path / "etc" / "passwd").read_bytes() == b"mine"
+
+
+def test_name_with_two_leading_slashes_stays_inside_the_target(tmp_path: Path) -> None:
+    (target := tmp_path / "out").mkdir()
+    tar.unpack(hostile((f"/{tmp_path}/beside", {}), data=b"mine"), target)
+    assert not (tmp_path / "beside").exists()
+    assert Path(f"{target}{tmp_path}/beside").read_bytes() == b"mine"
 
 
 def test_symlinks_from_the_archive_are_not_followed(tmp_path: Path) -> None:
