@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import posixpath
 import re
 from collections.abc import Awaitable, Callable, Sequence
@@ -82,7 +83,7 @@ class BackupReader:
         try:
             arguments = (self._point.id, STREAM_FILE) if self._point.is_stream else source
             async with self._command.start("dump", "--no-lock", *arguments, max_retries=_MAX_RETRIES) as output:
-                while chunk := await output.read(CHUNK_BYTES):
+                while chunk := await _read_full_chunk(output):
                     has_begun = True
                     await write(chunk)
         except SwarmError:
@@ -120,6 +121,14 @@ class BackupReader:
             raise missing_path(self._point, path)
         if kind not in ("file", "dir"):
             raise precondition(f"{path!r} is a {kind}, which has no content: download its directory")
+
+
+async def _read_full_chunk(output: asyncio.StreamReader) -> bytes:
+    """Return a whole chunk, or the rest. restic makes many small writes, and each gRPC message has a fixed cost."""
+    try:
+        return await output.readexactly(CHUNK_BYTES)
+    except asyncio.IncompleteReadError as error:
+        return error.partial
 
 
 def missing_path(point: BackupPoint, path: str) -> SwarmError:
