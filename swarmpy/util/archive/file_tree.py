@@ -15,6 +15,7 @@ from __future__ import annotations
 import stat
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from typing import Annotated, Final
 
 import msgspec
@@ -57,9 +58,12 @@ def pack_tree(entries: Sequence[TreeEntry], max_part_bytes: int) -> dict[str, by
     buckets: list[list[TreeEntry]] = [[] for _ in range(count)]
     for entry in sorted(entries, key=lambda entry: entry.path):
         buckets[zlib.crc32(entry.path) % count].append(entry)
+    with ThreadPoolExecutor() as threads:  # compression takes most of the time, and releases the GIL
+        compressed = threads.map(
+            lambda bucket: zlib.compress(msgspec.msgpack.encode(bucket)) if bucket else b"", buckets
+        )
     parts = {}
-    for number, bucket in enumerate(buckets, 1):
-        packed = zlib.compress(msgspec.msgpack.encode(bucket)) if bucket else b""
+    for number, packed in enumerate(compressed, 1):
         for piece, start in enumerate(range(0, len(packed), max_part_bytes), 1):
             parts[f"{number}-{piece}" if piece > 1 else str(number)] = packed[start : start + max_part_bytes]
     return parts
