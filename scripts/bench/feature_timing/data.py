@@ -342,18 +342,20 @@ async def _routes(bench: Bench) -> None:
         batches = client.search_requests(RequestFilter("shop.test"), grep=pattern)
         output.write_bytes(b"".join([line.data + b"\n" async for batch in batches for line in batch.lines]))
 
-    async def has_all() -> bool:
+    async def has_request(path: str) -> bool:
         await search("")
-        return output.read_text().count("\n") == sent
+        return f"path={path} " in output.read_text()
 
     async def check(count: int) -> None:
         expect(output.read_text().count("path=/"), count)
 
     for total in (10, 10_000):
-        await run(*curl, "--parallel", f"http://shop.test/[{sent + 1}-{(sent := total)}]")
-        await until(has_all, what="all requests are in the log")
-        output.rename(lines)
-        for work, pattern, count in (("route logs", "", total), ("route logs --grep", "path=/7 ", 1)):
+        await run(*curl, "--parallel", "--parallel-max=4", f"http://shop.test/{total}/[2-{total - sent}]")
+        await run(*curl, f"http://shop.test/{total}/last")
+        await until(partial(has_request, f"/{total}/last"), what="the last request is in the log")
+        logged, sent = output.rename(lines).read_text().count("\n"), total
+        expect(logged >= 0.99 * total, True)  # HAProxy drops a line rather than wait for another thread
+        for work, pattern, count in (("route logs", "", logged), ("route logs --grep", f"path=/{total}/last", 1)):
             found, options = partial(check, count), ("--grep", pattern) if pattern else ()
             ours = {
                 "CLI": program(*cli, "route", "logs", *options, "shop.test", stdout=output, after=found),
