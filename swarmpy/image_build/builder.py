@@ -9,7 +9,7 @@ import json
 import posixpath
 import re
 import tempfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -39,6 +39,7 @@ from swarmpy.registry.manifests import LAYERS, Descriptor, oci_layer_type
 from swarmpy.registry.names import IMAGE_CONTEXT_PREFIX
 from swarmpy.registry.platforms import Platform, host_platform, parse_platform
 from swarmpy.registry.reference import Reference, parse_reference
+from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.digest import hex_digest
 
 if TYPE_CHECKING:
@@ -65,6 +66,7 @@ class BuildSpec:
         refresh: whether to pull newer base images.
         options: extra buildah arguments.
         output: where buildah writes the resulting files (`type=local,dest=PATH`); empty to import an image instead.
+        whole_context: fetches and returns the whole context, if `context` has only the paths that the Dockerfile names.
     """
 
     context: Path | str
@@ -76,13 +78,18 @@ class BuildSpec:
     refresh: bool = False
     options: Sequence[str] = ()
     output: str = ""
+    whole_context: Callable[[], Awaitable[Path]] | None = None
 
 
-@contextlib.contextmanager
-def translate_disk_errors() -> Iterator[None]:
-    """Convert an OSError from storing build files into a FAILED_PRECONDITION error."""
+@contextlib.asynccontextmanager
+async def context_directory(parent: Path) -> AsyncIterator[Path]:
+    """Yield a temporary directory for a client's files. An OSError becomes a FAILED_PRECONDITION error."""
     try:
-        yield
+        directory = tempfile.TemporaryDirectory(prefix="build-", dir=parent)
+        try:
+            yield Path(directory.name)
+        finally:
+            await run_to_completion(asyncio.to_thread(directory.cleanup))  # a large context takes seconds
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
         raise precondition(f"cannot store the build files on the node: {error.filename or 'disk'}: {reason}") from error
@@ -130,6 +137,8 @@ async def run_build(buildah: Buildah, spec: BuildSpec, bases: BaseImages, direct
     platform, id_file = _parse_target_platform(spec.platform), directory / "id"
     spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
     spec, has_all = await _provide_bases(buildah, spec, platform, bases, directory)
+    if spec.whole_context is not None and not has_all:  # a base image's ONBUILD instructions may read any file
+        spec = replace(spec, context=await spec.whole_context())
     async with removed_after_failure(buildah) as options:
         arguments = _build_arguments(spec, first_name, platform, id_file, may_pull=not has_all)
         await buildah.run("build", *options, *arguments)

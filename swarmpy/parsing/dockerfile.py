@@ -1,7 +1,8 @@
-"""Dockerfile analysis: the images that it references, and what its steps mount."""
+"""Dockerfile analysis: the images that it references, and the files that its steps copy or mount."""
 
 from __future__ import annotations
 
+import itertools
 import posixpath
 import re
 import shlex
@@ -24,6 +25,8 @@ _MAX_VALUE_CHARACTERS: Final = 4096
 
 No image name is longer. Without a limit, a chain of ARGs could double a value on every line.
 """
+_PLAIN_PATH: Final = re.compile(r"[\w./@+*?-]+", re.ASCII)
+_MOUNTS_WITHOUT_FILES: Final = ("cache", "secret", "ssh", "tmpfs")
 _MOUNT: Final = "--mount="
 _FROM: Final = "--from="
 _PLATFORM: Final = "--platform="
@@ -165,6 +168,25 @@ def mount_ids(dockerfile: str, kind: str) -> tuple[str, ...]:
         if mount.get("type") == kind
     )
     return tuple(dict.fromkeys(names))
+
+
+def context_paths(dockerfile: str) -> tuple[str, ...] | None:
+    """Return the paths in the build context that the steps read, which may have wildcards; None for the whole context.
+
+    Any doubt gives None, as with a variable, a quote or a here-document. A base image's triggers may read more.
+    """
+    sources: list[str] = []
+    for word, rest, _ in parse_instructions(dockerfile):
+        words = rest.split()
+        if word == "ONBUILD" or "<<" in rest:
+            return None
+        if word in ("COPY", "ADD") and not any(re.match(rf"{_FROM}\w", flag) for flag in words):
+            sources += list(itertools.dropwhile(lambda flag: flag.startswith("--"), words))[:-1]
+        for mount in parse_mounts(words):
+            if mount.get("type") not in _MOUNTS_WITHOUT_FILES and not re.match(r"\w", mount.get("from", "")):
+                sources.append(mount.get("source", mount.get("src", ".")))
+    paths = tuple(dict.fromkeys(posixpath.normpath(f"/{source}").lstrip("/") for source in sources))
+    return paths if all(map(_PLAIN_PATH.fullmatch, (*sources, *paths))) else None
 
 
 def with_mount_digests(dockerfile: str, digest: Callable[[str | None, str], str]) -> str:

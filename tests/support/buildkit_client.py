@@ -63,7 +63,8 @@ class SessionFiles(FileSyncServicer, SecretsServicer, SSHServicer, UploadService
         paths = [
             path
             for path, name in names.items()
-            if (not wanted or any(fnmatch.fnmatchcase(name, one) for one in wanted)) and not ignored_by(name, ignored)
+            if (not wanted or any(fnmatch.fnmatchcase(f"{name}/", f"{one}/*") for one in wanted))
+            and not ignored_by(name, ignored)
         ]
         for path in paths:
             yield Packet(stat=_stat(path, names[path]))

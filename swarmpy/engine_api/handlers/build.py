@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import codecs
 import os
-import tempfile
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
@@ -46,13 +45,10 @@ async def build(call: ApiCall) -> web.StreamResponse:
                 await messages.put({"stream": decoder.decode(chunk)})
 
         buildah = Buildah(os.environ, on_output)
-        with (
-            builder.translate_disk_errors(),
-            tempfile.TemporaryDirectory(prefix="build-", dir=call.engine.build_temp_dir) as directory,
-        ):
-            context = Path(directory, "context")
+        async with builder.context_directory(call.engine.build_temp_dir) as directory:
+            context = directory / "context"
             await receive_context(call.request.content.iter_chunked(1 << 20), context)
-            image_id = await builder.build(call.client, buildah, _build_spec(options, context), auths, Path(directory))
+            image_id = await builder.build(call.client, buildah, _build_spec(options, context), auths, directory)
         return _final_messages(options, image_id)
 
     return await call.send(stream_progress(work), JSON)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import codecs
 import os
-import tempfile
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
@@ -94,11 +93,7 @@ class Builder:
 
         buildah = self._make_buildah(on_output)
         try:
-            with (
-                builder.translate_disk_errors(),
-                tempfile.TemporaryDirectory(prefix="build-", dir=self._temp_dir) as directory,
-            ):
-                build_dir = Path(directory)
+            async with builder.context_directory(self._temp_dir) as build_dir:
                 await on_status(steps.start(_LOAD_CONTEXT_STEP))
                 session = await self._sessions.find(source.session)
                 spec = await fetch_inputs(build_options, source, self._sessions, build_dir)

@@ -15,7 +15,7 @@ from swarmpy.errors import invalid
 from swarmpy.image_build.builder import BuildSpec
 from swarmpy.image_build.buildkit.session import Session, SessionRegistry
 from swarmpy.image_build.context import DOCKERIGNORE, parse_patterns, sendable_patterns
-from swarmpy.parsing.dockerfile import mount_ids
+from swarmpy.parsing.dockerfile import context_paths, mount_ids
 from swarmpy.registry.reference import parse_reference
 from swarmpy.util.encodings import decode_text
 
@@ -43,17 +43,21 @@ async def fetch_inputs(
     file = next((name for name in names if _read_text(dockerfile_dir, name) is not None), None)
     if file is None:
         raise invalid(f"failed to read dockerfile: open {wanted}: no such file or directory")  # BuildKit's wording
-    ignore_patterns = ""
-    if not source.upload:
-        ignore_patterns = await _fetch_directory(
-            sessions, source.context, context, _read_text(dockerfile_dir, f"{wanted}{DOCKERIGNORE}")
-        )
+    text, ignored = _read_text(dockerfile_dir, file) or "", _read_text(dockerfile_dir, f"{wanted}{DOCKERIGNORE}")
+    paths = None if source.upload else await asyncio.to_thread(context_paths, text)
+
+    async def whole_context() -> Path:
+        await _fetch_directory(sessions, source.context, whole := build_dir / "whole", ignored)
+        return whole
+
+    only = () if paths is None else paths or (DOCKERIGNORE,)  # an empty list would fetch everything
+    ignore_patterns = "" if source.upload else await _fetch_directory(sessions, source.context, context, ignored, only)
     (build_dir / "ignore").write_text(ignore_patterns, encoding="utf-8")
     contexts = dict(source.images)
     for number, (name, directory) in enumerate(source.contexts.items()):
         contexts[name] = str(build_dir / f"further-{number}")
         await _fetch_directory(sessions, directory, Path(contexts[name]))
-    secrets = await _fetch_secrets(_read_text(dockerfile_dir, file) or "", main_session, build_dir)
+    secrets = await _fetch_secrets(text, main_session, build_dir)
     return BuildSpec(
         context=context,
         names=[parse_reference(name) for name in build_options.names],
@@ -63,6 +67,7 @@ async def fetch_inputs(
         platform=build_options.platform,
         refresh=build_options.refresh,
         options=(*build_options.options, f"--ignorefile={build_dir / 'ignore'}", *secrets),
+        whole_context=None if paths is None else whole_context,
     )
 
 
@@ -86,21 +91,26 @@ def _dockerfile_candidates(wanted: str) -> Sequence[str]:
 
 
 async def _fetch_directory(
-    sessions: SessionRegistry, source: BuildClientDirectory, target: Path, ignored: str | None = None
+    sessions: SessionRegistry,
+    source: BuildClientDirectory,
+    target: Path,
+    ignored: str | None = None,
+    only: Sequence[str] = (),
 ) -> str:
     """Fetch a directory from the client; return the ignore patterns that buildah must still apply, if any.
 
     Args:
         ignored: the text of an ignore file; None uses the directory's own `.dockerignore`.
+        only: the paths to fetch; empty for all.
     """
     session = await sessions.find(source.session)
     if ignored is None:
-        only = target.with_name(f"{target.name}-ignored")
-        await session.fetch_directory(source.name, only, only=(DOCKERIGNORE,))
-        ignored = _read_text(only, DOCKERIGNORE) or ""
+        scratch = target.with_name(f"{target.name}-ignored")
+        await session.fetch_directory(source.name, scratch, only=(DOCKERIGNORE,))
+        ignored = _read_text(scratch, DOCKERIGNORE) or ""
     wanted = parse_patterns(ignored)
     sendable = sendable_patterns(wanted)
-    await session.fetch_directory(source.name, target, exclude=sendable)
+    await session.fetch_directory(source.name, target, only=only, exclude=sendable)
     return "" if sendable == wanted else "\n".join(wanted)
 
 

@@ -122,7 +122,7 @@ async def engine(tmp_path: Path, program: Program) -> AsyncIterator[Path]:
 def project(tmp_path: Path) -> Path:
     top = tmp_path / "project"
     (top / "src" / "deep").mkdir(parents=True)
-    (top / "Dockerfile").write_text("FROM box\nRUN --mount=type=secret,id=key ls\n")
+    (top / "Dockerfile").write_text("FROM box\nCOPY . /\nRUN --mount=type=secret,id=key ls\n")
     (top / "src" / "deep" / "app").write_text("x" * 100_000)
     (top / "junk").write_text("not wanted")
     (top / ".dockerignore").write_text("# of no use there\n./junk\n")
@@ -155,6 +155,38 @@ async def test_build_uses_files_from_the_client_session(engine: Path, program: P
         ("[3/3] RUN ls", False),
     ]
     assert b"".join(log.msg for status in told for log in status.logs) == b"a note\n"
+
+
+@pytest.mark.parametrize(
+    ("steps", "config", "expected"),
+    [
+        ("COPY src /src", b"{}", {"src/deep/app"}),
+        ("RUN ls", b"{}", {".dockerignore"}),
+        (
+            "COPY src /src",
+            b'{"config": {"OnBuild": ["COPY . /"]}}',
+            {"Dockerfile", ".dockerignore", "src/deep/app", "other"},
+        ),
+    ],
+)
+async def test_only_files_that_a_step_or_a_trigger_may_read_are_fetched(
+    engine: Path,
+    program: Program,
+    files: SessionFiles,
+    project: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    steps: str,
+    config: bytes,
+    expected: set[str],
+) -> None:
+    monkeypatch.setitem(globals(), "CONFIG", config)
+    monkeypatch.setitem(globals(), "ID", digest_of(config).removeprefix("sha256:"))
+    (project / "Dockerfile").write_text(f"FROM box\n{steps}\n")
+    (project / "other").write_text("x")
+    async with grpc_channel(engine) as channel:
+        await build(channel, {})
+    assert program.context.keys() == expected
+    assert ("other" in files.sent) == ("other" in expected)
 
 
 async def test_failure_is_reported_on_its_step(engine: Path, program: Program, files: SessionFiles) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.parsing.dockerfile import image_uses, mount_ids, platform_arguments, with_explicit_bases
+from swarmpy.parsing.dockerfile import context_paths, image_uses, mount_ids, platform_arguments, with_explicit_bases
 from swarmpy.registry.platforms import Platform
 
 
@@ -90,3 +90,26 @@ def test_platforms_are_made_explicit_without_moving_lines() -> None:
 def test_a_dockerfile_without_platforms_is_not_rewritten() -> None:
     lines = "ARG V=1\nFROM box:$V\nARG TARGETARCH\n"
     assert with_explicit_bases(lines, CROSS, {}) == lines
+
+
+@pytest.mark.parametrize(
+    ("steps", "paths"),
+    [
+        ("RUN make", ()),
+        ("COPY --chown=1:1 package*.json ./src/ /app/\nadd /a/../b \\\n  ../c /", ("package*.json", "src", "b", "c")),
+        ("COPY --from=build /out /\nRUN --mount=type=cache,target=/c --mount=from=build,target=/b make", ()),
+        ("RUN --mount=type=bind,source=go.mod,target=/m --mount=src=go.sum,dst=/s go", ("go.mod", "go.sum")),
+        ("COPY a /\nCOPY . /", None),
+        ("COPY a/.. /", None),
+        ("RUN --mount=target=/src make", None),
+        ('RUN --mount=type="bind",target=/src make', None),
+        ("COPY $SOURCE/.. a /", None),
+        ('COPY ["a b", "/"]', None),
+        ("COPY --from=$STAGE . /", None),
+        ("COPY übung /", None),
+        ("ONBUILD COPY . /", None),
+        ('RUN echo "no <<here document"\nCOPY a /', None),
+    ],
+)
+def test_context_paths(steps: str, paths: tuple[str, ...] | None) -> None:
+    assert context_paths(f"FROM box\n{steps}\n") == paths
