@@ -13,17 +13,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from scripts.bench.backup import wait_for_trials
+from scripts.bench.feature_timing.containers import counted, expect
 from scripts.bench.feature_timing.harness import Action, Bench, Trial, run
 from scripts.bench.feature_timing.inputs import (
     LARGE_FILE,
     SMALL_FILES,
     TREES,
     Tree,
-    expect,
     program,
     read_chunks,
     write_chunks,
 )
+from scripts.bench.feature_timing.services import Dashboard, signed_in
 from scripts.bench.servers import IMAGE
 from scripts.cluster import until
 from swarmpy.client import Client, ConfigSpec, RequestFilter, Task, TaskFilter, VolumeTransfer
@@ -222,7 +223,8 @@ async def files(bench: Bench) -> None:
         await _stack_config(bench, services)
     for configs in (1, 200):
         await _snapshot(bench, configs)
-    await _routes(bench)
+    async with signed_in(bench) as dashboard:
+        await _routes(bench, dashboard)
 
 
 async def _sent_directory(bench: Bench, tree: Tree) -> None:
@@ -318,7 +320,7 @@ async def _snapshot(bench: Bench, configs: int) -> None:
     await bench.compare(f"swarm snapshot save, {configs} configs", ours, ("dd", peer))
 
 
-async def _routes(bench: Bench) -> None:
+async def _routes(bench: Bench, dashboard: Dashboard) -> None:
     """A new route until it redirects, and searches in the access log."""
     client, cli = bench.ours.node.client, bench.ours.cli
     curl = (*bench.ours.location.nsenter, "curl", "--silent", "--noproxy", "*", "--connect-to", "::127.0.0.1:")
@@ -360,6 +362,9 @@ async def _routes(bench: Bench) -> None:
             ours = {
                 "CLI": program(*cli, "route", "logs", *options, "shop.test", stdout=output, after=found),
                 "client": Trial(partial(search, pattern), after=found),
+                "dashboard": counted(
+                    partial(dashboard.count, "path=/", "/logs/download", requests="all", q=pattern), count
+                ),
             }
             peer = program("grep", pattern, lines, stdout=output, after=found)
             await bench.compare(f"{work}, {total:,} requests", ours, ("grep", peer))

@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import Final
 
 from scripts.bench.application import buildah_storage
+from scripts.bench.feature_timing.containers import expect
 from scripts.bench.feature_timing.harness import Action, Bench, Trial, run
-from scripts.bench.feature_timing.inputs import TREES, Tree, expect, program, read_chunks, write_chunks
+from scripts.bench.feature_timing.inputs import TREES, Tree, program, read_chunks, write_chunks
 from scripts.bench.servers import IMAGE
 from tests.support.docker_cli import config_directory
 from tests.support.images import Entry, ImageBuilder, busybox_entries, tar_bytes, write_docker_tar

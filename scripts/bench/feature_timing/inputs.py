@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from scripts.bench.feature_timing.containers import expect
 from scripts.bench.feature_timing.harness import Action, Trial, run
 
 LARGE_FILE: Final = "large.bin"
@@ -49,11 +50,6 @@ class Tree:
 
 
 TREES: Final = (Tree(1, 20), Tree(100, 20_000))
-
-
-def expect(found: object, wanted: object) -> None:
-    if found != wanted:
-        raise RuntimeError(f"the work was not done: expected {wanted!r}, but found {found!r}")
 
 
 def program(

@@ -77,7 +77,7 @@ class Dashboard:
 
 
 @contextlib.asynccontextmanager
-async def _dashboard(bench: Bench) -> AsyncIterator[Dashboard]:
+async def signed_in(bench: Bench) -> AsyncIterator[Dashboard]:
     async with run_dashboard(bench.ours.node) as (_, link):
         origin, jar = str(URL(link).origin()), aiohttp.CookieJar(unsafe=True)  # it takes cookies of IP addresses
         async with (
@@ -178,7 +178,7 @@ async def services(bench: Bench) -> None:
         partial(calls.scale, "web", 1),
         partial(calls.remove, "web"),
     )
-    async with _dashboard(bench) as dashboard:
+    async with signed_in(bench) as dashboard:
         act = partial(_act, bench, dashboard, "web")
         forms = (None, partial(act, "scale", REPLICAS), None, partial(act, "rollback"), partial(act, "scale", 1), None)
         others = {"client": client, "dashboard": forms}
@@ -253,7 +253,7 @@ async def _plan_and_rollback(bench: Bench, count: int, file: Path, deploy: Calla
 
 async def logs(bench: Bench) -> None:
     await container_logs(bench)
-    async with _dashboard(bench) as dashboard:
+    async with signed_in(bench) as dashboard:
         await _service_logs(bench, dashboard)
 
 
