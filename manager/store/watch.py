@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Container
+from operator import attrgetter
 from types import TracebackType
 from typing import Any, Final, NoReturn, Protocol, Self, TypeAlias
 
@@ -20,6 +21,9 @@ log = structlog.get_logger()
 
 MIN_HISTORY_CHANGES: Final = 5_000
 HISTORY_CHANGES_PER_ROW: Final = 10
+MIN_READ_COMMITS: Final = 100
+MIN_READ_BYTES: Final = 2 * 1024 * 1024
+READ_BYTES_PER_ROW: Final = 256
 
 CommitSelector: TypeAlias = Callable[[Commit], Commit | None]
 """Returns the part of a commit that a watch delivers, or None to skip it."""
@@ -59,14 +63,14 @@ class Watch:
         self._history = history
         self._select, self._service_id = select, service_id
         self._tables = tables
-        self._read = since
+        self.last_read = since
         self._pending = False
         self._uses = 0
         self._waiter: asyncio.Future[None] | None = None
 
     def __enter__(self) -> Self:
         self._history.open(self)
-        if self._read < self._history.last:
+        if self.last_read < self._history.last:
             self.wake()
         return self
 
@@ -98,13 +102,13 @@ class Watch:
         """Return the next commit if it is there already. Raises CompactedError as `next` does."""
         self._uses += 1
         while self._pending:
-            if self._read < self._history.first - 1:
-                raise CompactedError(max(self._read, 0), self._history.last)
-            if self._read >= self._history.last:
+            if self.last_read < self._history.first - 1:
+                raise CompactedError(max(self.last_read, 0), self._history.last)
+            if self.last_read >= self._history.last:
                 self._pending = False
                 return None
-            self._read += 1
-            commit = self._filtered(self._history[self._read])
+            self.last_read += 1
+            commit = self._filtered(self._history[self.last_read])
             if commit is not None and self._select is not None:
                 commit = self._select(commit)
             if commit is not None:
@@ -129,17 +133,17 @@ class Watch:
 
     def on_commit(self, revision: int, tables: frozenset[Table[Any]], services: Container[str] | None) -> None:
         """Notify the watch of a new commit. If it is caught up, it skips commits of no interest without waking."""
-        if self._pending or revision <= self._read:
+        if self._pending or revision <= self.last_read:
             return
         is_unrelated = self._service_id and services is not None and self._service_id not in services
         if is_unrelated or self._tables.isdisjoint(tables):
-            self._read = revision
+            self.last_read = revision
         else:
             self.wake()
 
     def invalidate(self) -> None:
         """Invalidate the watch because the whole state was replaced."""
-        self._read = -1
+        self.last_read = -1
         self.wake()
 
     def wake(self) -> None:
@@ -169,6 +173,9 @@ class CommitHistory:
 
     Only replaced or deleted rows count toward the bytes, since the others are in memory anyway. A small store keeps
     fewer changes, because a watch that falls behind can reread it cheaply.
+
+    Commits that every open watch has read serve only watches that have yet to open or resume. They get a lower limit in
+    bytes, about the size of the store, because the decoded rows take several times as much and never expire.
     """
 
     def __init__(self, change_limit: int, max_bytes: int) -> None:
@@ -205,12 +212,20 @@ class CommitHistory:
         self._replaced_bytes += commit.replaced_bytes
         max_changes = min(self._change_limit, max(MIN_HISTORY_CHANGES, HISTORY_CHANGES_PER_ROW * rows))
         while self._changes > max_changes or self._replaced_bytes > self._max_bytes:
-            dropped = self._commits.popleft()
-            self._changes -= 1 + len(dropped.changes)
-            self._replaced_bytes -= dropped.replaced_bytes
+            self._drop_oldest()
+        max_read_bytes = max(MIN_READ_BYTES, READ_BYTES_PER_ROW * rows)
+        if self._replaced_bytes > max_read_bytes:
+            read = min([self.last - MIN_READ_COMMITS, *map(attrgetter("last_read"), self._watches)])
+            while self._replaced_bytes > max_read_bytes and self.first <= read:
+                self._drop_oldest()
         services = _changed_services(commit)
         for watch in self._watches:
             watch.on_commit(commit.revision, commit.tables, services)
+
+    def _drop_oldest(self) -> None:
+        dropped = self._commits.popleft()
+        self._changes -= 1 + len(dropped.changes)
+        self._replaced_bytes -= dropped.replaced_bytes
 
     def restart(self, revision: int) -> None:
         """Forget everything: the state was replaced as a whole and is now at `revision`."""

@@ -12,7 +12,13 @@ from swarmpy.errors import Code
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CONFIGS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.watch import MIN_HISTORY_CHANGES, CompactedError, next_or_deadline
+from swarmpy.manager.store.watch import (
+    MIN_HISTORY_CHANGES,
+    MIN_READ_BYTES,
+    MIN_READ_COMMITS,
+    CompactedError,
+    next_or_deadline,
+)
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -131,6 +137,22 @@ async def test_history_of_replaced_rows_is_bounded_in_bytes() -> None:
         with pytest.raises(CompactedError):
             store.watch(since=store.revision - 4)
         running.cancel()
+
+
+@pytest.mark.parametrize(
+    ("size_bytes", "kept"), [(MIN_READ_BYTES // 150, 140), (MIN_READ_BYTES // 50, MIN_READ_COMMITS)]
+)
+async def test_replaced_rows_are_released_once_every_watch_has_read_them(size_bytes: int, kept: int) -> None:
+    async with running_store() as store:
+        with store.watch(CONFIGS) as slow, store.watch(NODES):
+            for _ in range(200):
+                await put(store, CONFIGS, Config(id="a", spec=ConfigSpec(name="a", data=bytes(size_bytes))))
+            assert len(slow.drain()) == 200
+            await put(store, TASKS, task("a"))
+            with store.watch(since=store.revision - kept) as resumed:
+                assert len(resumed.drain()) == kept
+            with pytest.raises(CompactedError):
+                store.watch(since=store.revision - kept - 20)
 
 
 async def test_restore_invalidates_every_watch() -> None:
