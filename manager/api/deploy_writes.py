@@ -27,7 +27,7 @@ from swarmpy.manager.api.service_writes import (
     update_service,
 )
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, find_service, superseded_spec
-from swarmpy.manager.deploys.steps import Write, with_events
+from swarmpy.manager.deploys.steps import NoWrite, Write, with_events, without_writes
 from swarmpy.manager.policy.baseline import record_baseline
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.store.interface import ApiStore
@@ -84,6 +84,9 @@ class DeployWriter:
             )
         rows = 0
         for step in (write, *write.followers):
+            if isinstance(step, NoWrite):
+                deploy = without_writes(deploy, self._clock.now(), step)
+                continue
             deploy, rows_before = self._make_write(tx, deploy, step), rows
             rows = len(tx.changes())
             if tx.is_full or rows + (rows - rows_before) > _MAX_BATCH_ROWS:
@@ -141,7 +144,7 @@ class DeployWriter:
             check_restorable(tx, spec, f"service {old.name}")
             if deploy.restore is not None:
                 mark_undone(tx, old.id)
-            return restore_spec(tx, old, spec, now_s, sub_paths=_sub_paths(tx, deploy)), []
+            return restore_spec(tx, old, spec, now_s, sub_paths=_sub_paths(tx, deploy) if spec.routes else {}), []
         if kind is DeployEventKind.RECREATED:
             options = options._replace(auth=staged.before_auth)
             present = with_routes_taken_back(tx, replace(spec, routes=()), spec, _sub_paths(tx, deploy))

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeAlias
 
 from msgspec.structs import replace
@@ -32,10 +32,10 @@ def offer_routes(tx: Transaction, service: Service, spec: ServiceSpec | None, ot
         start_handover(tx, service, lost & wanted)
 
 
-def specs_before_latest_deploy(view: StoreView, stack: str) -> list[ServiceSpec]:
-    """Return the specs that a rollback of the stack has yet to restore."""
+def specs_before_latest_deploy(view: StoreView, stack: str) -> Iterator[ServiceSpec]:
+    """Yield the specs that a rollback of the stack has yet to restore."""
     records = (record for record in latest_deploy(view, stack) if record.change is DeployChange.UPDATED)
-    return [record.before for record in records if record.before is not None]
+    yield from (record.before for record in records if record.before is not None)
 
 
 def dropped_sub_paths(changes: Sequence[tuple[ServiceSpec | None, ServiceSpec | None]]) -> SubPaths:

@@ -14,7 +14,6 @@ A bad verdict on a changed service stops the deploy. If that service is rolled b
 
 from __future__ import annotations
 
-import dataclasses
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -32,14 +31,14 @@ from swarmpy.manager.alerts.outages import waits_of
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed
 from swarmpy.manager.deploys import backing_up, regressions
 from swarmpy.manager.deploys.results import ServiceResult
-from swarmpy.manager.deploys.steps import DeployState, Step, Write, undoing, with_events, with_run
+from swarmpy.manager.deploys.steps import TARGET_STEPS, DeployState, NoWrite, Step, Write, batch, undoing, with_run
 from swarmpy.manager.deploys.undoing import reason_to_stay
 from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase
 from swarmpy.model.deploys.renames import may_be_second_copy
-from swarmpy.model.deploys.stack_deploy import DeployedService, DeployResult, StackDeploy
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
@@ -55,8 +54,6 @@ _KINDS: Final = {
     DeployAction.RETRY: DeployEventKind.RETRIED,
     DeployAction.KEEP: DeployEventKind.KEPT,
 }
-_BATCHED: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED)
-_TARGET_STEPS: Final = 20
 
 
 def next_step(state: DeployState) -> Step:
@@ -76,8 +73,8 @@ def next_step(state: DeployState) -> Step:
     results = {entry.name: state.judge(entry.name) for entry in state.deploy.services if entry.name not in pending}
     if (stopped := _stop_on_failure(state, results)) is not None:
         return stopped
-    if state.pending:
-        return _keep_unchanged(state) or _with_followers(state, _apply(state, state.plan(state.pending[0])))
+    if (step := batch(state, _pending_steps(state))) is not None:
+        return step
     if unfinished := [name for name, found in results.items() if _is_open(state, name, found)]:
         awaited = tuple(name for name in unfinished if _awaits_user(state.service(name)))
         return state.waiting(f"waits for {_some(unfinished)}", awaited if len(awaited) == len(unfinished) else ())
@@ -144,35 +141,27 @@ def _failed(state: DeployState, names: Sequence[str], message: str) -> StackDepl
     return DeployState(state.view, deploy, state.now_s).ended(DeployResult.FAILED, message)
 
 
-def _keep_unchanged(state: DeployState) -> StackDeploy | None:
-    """Mark the next pending services as unchanged in a single step, up to the first service that needs a write."""
-    kept: dict[str, Service] = {}
-    events = []
-    for name in state.pending:
-        step = state.plan(name)
-        if step.action is not DeployAction.KEEP or step.service is None or state.desired(name).auth is not None:
-            break
-        if regressions.is_waived(state, step.service):
-            break
-        kept[name] = step.service
-        events.append(DeployEvent(DeployEventKind.KEPT, name, step.service.id, step.reason))
-    if not kept:
-        return None
-    entries = (
-        DeployedService(entry.name, service.spec_version, service.spec_revision, entry.is_changed)
-        if (service := kept.get(entry.name)) is not None
-        else entry
-        for entry in state.deploy.services
-    )
-    return replace(with_events(state.deploy, state.now_s, *events), services=tuple(entries))
+def _pending_steps(state: DeployState) -> Iterator[Step | NoWrite]:
+    """Yield the steps for the pending services, as long as they can be chosen without the earlier ones' writes."""
+    written: set[str] = set()
+    # The view lacks the earlier writes, so it cannot show whether a dependent of theirs must wait.
+    while state.pending and written.isdisjoint(state.dependency_names(name := state.pending[0])):
+        yield (step := _apply(state, state.plan(name)))
+        if not isinstance(step, Write | NoWrite) or step.event.name != name:
+            return
+        if isinstance(step, Write):
+            written.add(name)
+        state = state.after(step.event)
 
 
-def _apply(state: DeployState, step: DeployStep) -> Step:
+def _apply(state: DeployState, step: DeployStep) -> Step | NoWrite:
     assert step.spec is not None
     event = DeployEvent(_KINDS[step.action], step.name, step.service.id if step.service else "", step.reason)
     if step.action is DeployAction.KEEP:
         assert step.service is not None
         baseline = regressions.ALLOWED if regressions.is_waived(state, step.service) else None
+        if baseline is None and state.desired(step.name).auth is None:
+            return NoWrite(event, step.service)
         # The spec is unchanged. This write only stores new registry credentials or, with `--allow-regressions`, a
         # baseline that requires nothing of the running version.
         return Write(event, step.service.spec, baseline=baseline)
@@ -183,27 +172,6 @@ def _apply(state: DeployState, step: DeployStep) -> Step:
         return first
     route_holders = conflicting_services(step.spec, _later_services(state)) if step.spec.routes else ()
     return Write(event, step.spec, route_holders, regressions.baseline_for(state, step))
-
-
-def _with_followers(state: DeployState, first: Step) -> Step:
-    """Add the writes that can follow a write at once, so that the number of steps does not grow with the stack.
-
-    Each step judges every service and stores the deploy's whole row, so one step per service would cost quadratic time.
-    """
-    if not isinstance(first, Write) or first.route_holders or first.event.kind not in _BATCHED:
-        return first
-    writes = [first]
-    while len(writes) <= len(state.deploy.services) // _TARGET_STEPS:
-        state = DeployState(state.view, with_events(state.deploy, state.now_s, writes[-1].event), state.now_s)
-        written = {write.event.name for write in writes}
-        # The view lacks the earlier writes, so it cannot show whether a dependent of theirs must wait.
-        if not state.pending or not written.isdisjoint(state.dependency_names(state.pending[0])):
-            break
-        step = _apply(state, state.plan(state.pending[0]))
-        if not isinstance(step, Write) or step.route_holders or step.event.kind is not first.event.kind:
-            break
-        writes.append(step)
-    return dataclasses.replace(first, followers=tuple(writes[1:]))
 
 
 def _wait_for_dependencies(state: DeployState, step: DeployStep) -> StackDeploy | None:
@@ -344,8 +312,8 @@ def _later_services(state: DeployState) -> Iterator[Service]:
 
 
 def _remove_unused(state: DeployState) -> Step | None:
-    for service in remaining_removals(state):
-        return removal(state, service)
+    if (step := batch(state, (removal(state, service) for service in remaining_removals(state)))) is not None:
+        return step
     done = {(event.note, event.name) for event in state.run.events if event.kind is DeployEventKind.PRUNED}
     for unused in state.run.unused:
         if (unused.noun, unused.name) not in done:
@@ -354,7 +322,7 @@ def _remove_unused(state: DeployState) -> Step | None:
 
 
 def _some(names: Sequence[str]) -> str:
-    if len(names) > _TARGET_STEPS:  # round the number, because each new text stores the deploy's row again
+    if len(names) > TARGET_STEPS:  # round the number, because each new text stores the deploy's row again
         unit = 10 ** (len(str(len(names))) - 1)
         return f"at least {len(names) // unit * unit} services"
     return ", ".join(names) if len(names) <= 3 else f"{', '.join(names[:3])} and {len(names) - 3} more"

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+import dataclasses
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from copy import copy
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import islice
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -29,6 +32,16 @@ from swarmpy.model.workload.verdict import Baseline
 
 MAX_WAIT_S: Final = 86_400.0
 """How long a deploy waits before it fails. A wait for a user's decision has no limit."""
+TARGET_STEPS: Final = 20
+_UPDATES: Final = {DeployEventKind.KEPT, DeployEventKind.UPDATED, DeployEventKind.RETRIED}
+
+
+@dataclass(frozen=True)
+class NoWrite:
+    """An event that changes only the deploy's row. `kept` is the version of a service that needs no update."""
+
+    event: DeployEvent
+    kept: Service | None = None
 
 
 @dataclass(frozen=True)
@@ -39,14 +52,14 @@ class Write:
         spec: the spec to store, except for a removal.
         route_holders: the services that give up their routes in the same transaction.
         baseline: what to judge the new version against; see `WriteOptions`.
-        followers: the next writes, which are of the same kind, and share this one's transaction as far as they fit.
+        followers: the next steps, which need the same permission, and share this one's transaction as far as they fit.
     """
 
     event: DeployEvent
     spec: ServiceSpec | None = None
     route_holders: tuple[Service, ...] = ()
     baseline: Baseline | None = None
-    followers: tuple[Write, ...] = ()
+    followers: tuple[Write | NoWrite, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -100,6 +113,19 @@ class DeployState:
                 key=lambda name: not waiting.isdisjoint((name, *(other.name for other in self.dependencies(name))))
             )
         return names
+
+    @cached_property
+    def released(self) -> set[str]:
+        """The names of the services that have given up a port or a route."""
+        return {event.name for event in self.run.events if event.kind is DeployEventKind.RELEASED}
+
+    def after(self, event: DeployEvent) -> DeployState:
+        """Return the state after the event that applies the first pending service. The view lacks its write."""
+        state = copy(self)  # keeps the cached lookups, which read the whole stack
+        state.deploy = with_events(self.deploy, self.now_s, event)
+        assert state.deploy.run is not None
+        state.run, state.latest, state.pending = state.deploy.run, self.latest | {event.name: event}, self.pending[1:]
+        return state
 
     def starting_successor(self, service_id: str) -> Service | None:
         """Return a service that has got one of this service's routes from the deploy, and has not been judged yet."""
@@ -221,6 +247,42 @@ class DeployState:
             lasting = [name for name in lasting_changes(deploy.run) if name not in self.run.failed]
             message += f"; still changed: {', '.join(lasting)}" if lasting else ""
         return finished(deploy, result, message, self.now_s)
+
+
+def batch(state: DeployState, steps: Iterator[Step | NoWrite]) -> Step | None:
+    """Return the first of `steps`, joined with those that can follow it at once; None if there are none.
+
+    Each step judges every service and stores the deploy's whole row, so one step per service would cost quadratic time.
+    """
+    first = next(steps, None)
+    if isinstance(first, NoWrite):
+        unwritten = [first]
+        while isinstance(step := next(steps, None), NoWrite):
+            unwritten.append(step)
+        return without_writes(state.deploy, state.now_s, *unwritten)
+    if not isinstance(first, Write) or first.route_holders:
+        return first
+    kinds = _UPDATES if first.event.kind in _UPDATES else {first.event.kind}
+    followers: list[Write | NoWrite] = []
+    for step in islice(steps, (len(state.deploy.services) + len(state.run.pruned)) // TARGET_STEPS):
+        if not isinstance(step, NoWrite | Write):
+            break
+        if isinstance(step, Write) and (step.route_holders or step.event.kind not in kinds):
+            break
+        followers.append(step)
+    return dataclasses.replace(first, followers=tuple(followers))
+
+
+def without_writes(deploy: StackDeploy, now_s: float, *steps: NoWrite) -> StackDeploy:
+    """Return the deploy with the events of these steps, and the versions that they keep."""
+    kept = {step.kept.name: step.kept for step in steps if step.kept is not None}
+    entries = (
+        DeployedService(entry.name, service.spec_version, service.spec_revision, entry.is_changed)
+        if (service := kept.get(entry.name)) is not None
+        else entry
+        for entry in deploy.services
+    )
+    return replace(with_events(deploy, now_s, *(step.event for step in steps)), services=tuple(entries))
 
 
 def with_run(deploy: StackDeploy, **fields: Any) -> StackDeploy:

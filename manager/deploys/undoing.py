@@ -16,7 +16,7 @@ a migration, gets the new one again, once.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import takewhile
 from typing import Final
 
@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from swarmpy.compose.plan import STOP_MARGIN_S, takes_data, without_ports
 from swarmpy.manager.deploys.regressions import failing_entry_points, probe_working
 from swarmpy.manager.deploys.results import superseded_spec
-from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events
+from swarmpy.manager.deploys.steps import TARGET_STEPS, DeployState, NoWrite, Step, Write, batch, with_events
 from swarmpy.manager.policy.history import spec_digest
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_handovers import served_routes
@@ -54,16 +54,24 @@ _SETTLED: Final = (*_RETURNED, DeployEventKind.DISCARDED, DeployEventKind.STAYED
 
 
 def next_step(state: DeployState) -> Step:
-    for event in reversed(state.latest.values()):
-        if event.kind not in _SETTLED and (step := _undo(state, event)) is not None:
-            return _hand_back_routes(state, step) or step
+    if (step := batch(state, _undo_steps(state))) is not None:
+        return step
     deploys = stack_deploys(state.view, state.deploy.stack)
     if later := next((other for other in deploys if other.is_active and other.follows(state.deploy)), None):
         return state.ended(DeployResult.SUPERSEDED, later.summary)
     return _await_restored_versions(state)
 
 
-def _hand_back_routes(state: DeployState, step: Step) -> Step | None:
+def _undo_steps(state: DeployState) -> Iterator[Step | NoWrite]:
+    for event in reversed(state.latest.values()):
+        if event.kind not in _SETTLED and (step := _undo(state, event)) is not None:
+            if (first := _hand_back_routes(state, step)) is not None:
+                yield first
+                return
+            yield step
+
+
+def _hand_back_routes(state: DeployState, step: Step | NoWrite) -> Step | None:
     """Return what must happen before a service that has taken routes is removed or rolled back, if anything.
 
     The former owners are restored first, and the service keeps serving until they are ready. That is impossible for a
@@ -71,7 +79,7 @@ def _hand_back_routes(state: DeployState, step: Step) -> Step | None:
     """
     if not isinstance(step, Write) or (service := state.service(step.event.name)) is None:
         return None
-    for event in state.latest.values():
+    for event in state.latest.values() if service.spec.routes else ():
         before = state.staged[event.name].before if event.kind not in _SETTLED and event.name in state.staged else None
         if before is None or not conflicting_services(before, [service]):
             continue
@@ -100,7 +108,9 @@ def _await_restored_versions(state: DeployState) -> Step:
             return with_events(state.deploy, state.now_s, replace(event, kind=DeployEventKind.ROLLED_BACK, note=""))
         result = state.judge_current(service).result
         if result is DeployResult.IN_PROGRESS:
-            return state.waiting(f"waits for the restored version of {event.name}")
+            # Each new text stores the deploy's row again, so a large deploy does not name its services in turn.
+            name = event.name if len(returned) <= TARGET_STEPS else "each service"
+            return state.waiting(f"waits for the restored version of {name}")
         if result is DeployResult.FAILED and _may_go_forward(state, service):
             note = "got its new version again, because the old one failed too"
             reapplied = DeployEvent(DeployEventKind.REAPPLIED, event.name, service.id, note)
@@ -138,7 +148,7 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
     return ""
 
 
-def _undo(state: DeployState, event: DeployEvent) -> Step | None:
+def _undo(state: DeployState, event: DeployEvent) -> Step | NoWrite | None:
     """Return the step that reverts the deploy's changes to one service; None if there is none to take now."""
     if event.kind is DeployEventKind.REMOVED:
         return _recreate(state, event)
@@ -147,25 +157,22 @@ def _undo(state: DeployState, event: DeployEvent) -> Step | None:
     if event.kind is DeployEventKind.CREATED:
         return _discard(state, event, service)
     staged, before = state.staged[event.name], _replaced_spec(state, service)
-    has_released = any(
-        other.kind is DeployEventKind.RELEASED and other.name == event.name for other in state.run.events
-    )
     rolled_back = DeployEvent(DeployEventKind.ROLLED_BACK, event.name, service.id)
     if event.kind is not DeployEventKind.RELEASED and state.judge(event.name).result is DeployResult.ROLLED_BACK:
         # The service has rolled itself back. That may not be enough: its rollback neither restores the ports that it
         # gave up to another service, nor reverts a deploy that this one has superseded.
         is_halfway = before is not None and lasting_template(before) != lasting_template(service.spec)
-        if has_released or (is_halfway and not reason_to_stay(state, service)):
+        if event.name in state.released or (is_halfway and not reason_to_stay(state, service)):
             return _rollback(state, rolled_back, before)
-        return with_events(state.deploy, state.now_s, rolled_back)
+        return NoWrite(rolled_back)
     if before is None:
         return None
     if staged.digest and staged.digest != spec_digest(service.spec):
         if _has_spec(service, before):  # a user has rolled it back
-            return with_events(state.deploy, state.now_s, rolled_back)
-        return _stays(state, event, "it has been changed since")
+            return NoWrite(rolled_back)
+        return NoWrite(_stayed(event, "it has been changed since"))
     if event.kind is not DeployEventKind.RELEASED and (reason := reason_to_stay(state, service)):
-        return _stays(state, event, reason)
+        return NoWrite(_stayed(event, reason))
     is_scaled = staged.digest and service.spec.mode.replicas != staged.replicas
     restored = replace(before, mode=service.spec.mode) if is_scaled else before
     return state.waiting_for_migration(service, with_own_hook=True) or _rollback(state, rolled_back, restored)
@@ -237,8 +244,12 @@ def _grace_s(spec: ServiceSpec) -> float:
 
 
 def _stays(state: DeployState, event: DeployEvent, reason: str, how: str = "as deployed") -> StackDeploy:
-    stayed = DeployEvent(DeployEventKind.STAYED, event.name, event.service_id, f"stays {how}: {reason}")
-    return with_events(state.deploy, state.now_s, stayed)
+    """Return a step that is never batched, for a reason that an earlier write of the batch could remove."""
+    return with_events(state.deploy, state.now_s, _stayed(event, reason, how))
+
+
+def _stayed(event: DeployEvent, reason: str, how: str = "as deployed") -> DeployEvent:
+    return DeployEvent(DeployEventKind.STAYED, event.name, event.service_id, f"stays {how}: {reason}")
 
 
 def _replaced_spec(state: DeployState, service: Service) -> ServiceSpec | None:
