@@ -51,6 +51,9 @@ _YIELD_EVERY: Final = 100
 _JUDGED_TASKS_PER_S: Final = 10_000
 """Limits how often the verdict on a large service is computed, since each computation reads all its tasks. A service is
 large if it has more than `_YIELD_EVERY` tasks."""
+_FEW_TASKS: Final = 8
+_STARTING_PAUSE_S: Final = 1.0
+"""The minimum time between judgments of a service with more than `_FEW_TASKS` tasks, while some have yet to start."""
 
 _log = structlog.get_logger()
 
@@ -222,18 +225,23 @@ class Orchestrator:
         return None if verdict == service.verdict else verdict
 
     def _schedule_judgment(self, context: ServiceContext) -> float:
-        """Return when a service's slots may be judged again. Only a large service has to wait."""
+        """Return when a service's slots may be judged again. Only a large or a starting service has to wait."""
         verdict, task_count = context.service.current_verdict, context.count_tasks()
-        if task_count <= _YIELD_EVERY or verdict is None or verdict.is_proven:
+        if task_count <= _FEW_TASKS or verdict is None or verdict.is_proven:
             return 0.0
-        service_id, pause_s = context.service.id, task_count / _JUDGED_TASKS_PER_S
-        if context.now >= self._judged_at.get(service_id, 0.0) + pause_s:
-            # While tasks keep starting and none has stopped, a verdict is unlikely, and judging would slow them down.
-            states = Counter(task.state for task in context.tasks())
-            is_starting = min(states) < TaskState.RUNNING and not max(states).is_stopped
-            if is_starting and states != self._task_states.get(service_id):
-                self._task_states[service_id], self._judged_at[service_id] = states, context.now
-        return self._judged_at.get(service_id, 0.0) + pause_s
+        service_id, is_large = context.service.id, task_count > _YIELD_EVERY
+        judged_at, pause_s = self._judged_at.get(service_id, 0.0), task_count / _JUDGED_TASKS_PER_S
+        if is_large and context.now < judged_at + pause_s:
+            return judged_at + pause_s
+        # While tasks keep starting and none has stopped, a verdict is unlikely, and judging would slow them down.
+        states = Counter(task.state for task in context.tasks())
+        if min(states) >= TaskState.RUNNING or max(states).is_stopped:
+            return 0.0
+        if is_large and states != self._task_states.get(service_id):
+            self._task_states[service_id], self._judged_at[service_id] = states, context.now
+            return context.now + pause_s
+        self._queue.judging.add(service_id)  # so that the start of the last task ends the pause
+        return judged_at + _STARTING_PAUSE_S
 
     async def _judge_slots(self, context: ServiceContext) -> list[Finding]:
         """Judge each slot of a service, and record its symptoms."""

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.client.tracker import ProgressTracker
-from swarmpy.manager.orchestrator.judge import unstored_verdict
+from swarmpy.manager.orchestrator.judge import judge_slots, unstored_verdict
 from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.policy.health import is_being_judged
@@ -359,6 +359,37 @@ async def test_a_large_service_is_judged_although_one_task_never_starts():
         )
         await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value), replicas=101)
         assert (await world.decided(within_s=33))[0].reason == Reason.SMOKE_TEST_FAILED
+
+
+async def test_a_starting_service_is_judged_once_a_second_and_when_its_last_task_starts(monkeypatch):
+    judged_at, started = [], set()
+
+    def record(context, slots):
+        judged_at.append(context.now)
+        return judge_slots(context, slots)
+
+    async def start(*slots):
+        judged_at.clear()
+        for slot in slots:
+            started.add(slot)
+            await world.cluster.settle()
+
+    monkeypatch.setattr("swarmpy.manager.orchestrator.loop.judge_slots", record)
+    async with new_world() as world:
+        world.cluster = FakeCluster(
+            world.store,
+            world.clock,
+            lambda task: TaskBehavior.SERVE if task.slot in started else TaskBehavior.PREPARING,
+        )
+        await world.deploy(serves, replicas=12)
+        await start(1)
+        await start(*range(2, 12))
+        assert not judged_at
+        await world.clock.advance(1)
+        await settle()
+        assert len(judged_at) == 1
+        await start(12)
+        assert judged_at
 
 
 async def test_a_first_version_that_was_good_keeps_its_health_policy_when_its_verdict_is_pending_again():
