@@ -27,7 +27,7 @@ from swarmpy.registry.response import (
     translate_proxy_errors,
 )
 from swarmpy.registry.settings import RegistrySettings, allows_plain_http
-from swarmpy.security.tls_client import client_context
+from swarmpy.security.tls_client import client_context, shared_client_context
 from swarmpy.util.backoff import exponential_s
 from swarmpy.util.clock import Clock
 
@@ -68,12 +68,15 @@ class RegistryTlsContexts:
         return found
 
     def _make(self, endpoint: str) -> ssl.SSLContext:
-        authorities = self._files(endpoint, ".crt")
-        context = client_context(verify=bool(authorities) or not allows_plain_http(self._settings, endpoint))
+        authorities, certificates = self._files(endpoint, ".crt"), self._files(endpoint, ".cert")
+        verify = bool(authorities) or not allows_plain_http(self._settings, endpoint)
+        if verify and not authorities and not certificates:
+            return shared_client_context()
+        context = client_context(verify=verify)
         try:
             for authority in authorities:
                 context.load_verify_locations(authority)
-            for certificate in self._files(endpoint, ".cert"):
+            for certificate in certificates:
                 context.load_cert_chain(certificate, certificate.with_suffix(".key"))
         except (OSError, ssl.SSLError) as error:
             directory = Path(self._settings.certificates, endpoint)

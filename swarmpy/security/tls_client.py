@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import ssl
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -49,6 +50,21 @@ def client_context(
     if cert_file:
         context.load_cert_chain(cert_file, key_file or None)
     return context
+
+
+def shared_client_context() -> ssl.SSLContext:
+    """Return a context that trusts the system's CAs. The caller must not change it.
+
+    Loading the CAs takes 30 ms or more, so the context is reused until their files change.
+    """
+    paths = ssl.get_default_verify_paths()
+    files = filter(None, (paths.cafile, paths.capath, fallback_bundle()))
+    return _context_for(tuple((path, Path(path).stat().st_ctime_ns) for path in files))
+
+
+@lru_cache(maxsize=1)
+def _context_for(change_times: tuple[tuple[str, int], ...]) -> ssl.SSLContext:
+    return client_context()
 
 
 def fallback_bundle() -> str:
