@@ -1,8 +1,8 @@
 """Sans-IO queue of status reports for the manager: the latest per task, batched and kept until acknowledged.
 
 States that others wait for (running, ready, stopped, prepared and held) wake the sender immediately. While a batch is
-in flight, newer statuses replace older ones. Transient states are delayed briefly, so that a 20 ms start costs the
-manager only one write.
+in flight, newer statuses replace older ones. Transient states are delayed briefly, so that a quick start costs the
+manager only one write. So is the end of a start while many others are under way; the last ones are not delayed.
 """
 
 from __future__ import annotations
@@ -14,7 +14,8 @@ from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.worker.concurrency.timers import Timer, Timers
 
-TRANSIENT_DELAY_S: Final = 0.050
+TRANSIENT_DELAY_S: Final = 0.1
+MANY_STARTS: Final = 4
 MAX_BATCH_BYTES: Final = 1 << 20
 
 
@@ -31,6 +32,7 @@ class TaskStatusOutbox:
         self._acknowledged = acknowledged
         self._pending: dict[str, TaskStatus] = {}
         self._in_flight: dict[str, TaskStatus] = {}
+        self._starting: set[str] = set()
         self._sequence = 0
         self._due = False
         self._timer: Timer | None = None
@@ -43,12 +45,20 @@ class TaskStatusOutbox:
     def put(self, task_id: str, status: TaskStatus, *, desired: TaskState = TaskState.RUNNING) -> None:
         """Queue a task's status, replacing any unsent one.
 
-        Sending is delayed briefly if the task has reached neither its `desired` state nor RUNNING.
+        Sending is delayed briefly if the task has reached neither its `desired` state nor RUNNING, or if it has just
+        started and `MANY_STARTS` others have yet to.
         """
+        is_transient, unsent = status.state < min(desired, TaskState.RUNNING), self._pending.get(task_id)
+        has_just_started = status.ready and unsent is not None and unsent.state < TaskState.RUNNING
+        if is_transient and not status.pid:
+            self._starting.add(task_id)
+        else:
+            self._starting.discard(task_id)
         self._pending[task_id] = status
         if self._due:
             return
-        if status.state >= min(desired, TaskState.RUNNING):
+        can_wait = is_transient or (has_just_started and len(self._starting) >= MANY_STARTS)
+        if not can_wait or status.image_volumes:  # the task waits for the manager to name those volumes
             self._mark_due()
         elif self._timer is None:
             self._timer = self._timers.after(TRANSIENT_DELAY_S, self._mark_due)
@@ -56,6 +66,7 @@ class TaskStatusOutbox:
     def forget(self, task_id: str) -> None:
         """Drop the unsent status of a removed task."""
         self._pending.pop(task_id, None)
+        self._starting.discard(task_id)
 
     def is_acknowledged(self, task_id: str) -> bool:
         """Return whether the manager has stored the task's latest status."""

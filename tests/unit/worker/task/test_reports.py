@@ -9,7 +9,7 @@ import pytest
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import MAX_STATUS_TEXT_LENGTH, TaskStatus
 from swarmpy.worker.concurrency.timers import Timers
-from swarmpy.worker.task.reports import MAX_BATCH_BYTES, TRANSIENT_DELAY_S, TaskStatusOutbox
+from swarmpy.worker.task.reports import MANY_STARTS, MAX_BATCH_BYTES, TRANSIENT_DELAY_S, TaskStatusOutbox
 from tests.support.clock import FakeClock
 
 RUNNING = TaskStatus(state=TaskState.RUNNING)
@@ -119,3 +119,31 @@ async def test_a_forgotten_task_is_not_reported(harness: ReportsHarness) -> None
     harness.reports.put("a", RUNNING)
     harness.reports.forget("a")
     assert harness.reports.next_batch() is None
+
+
+def start_many(harness: ReportsHarness) -> TaskStatus:
+    """Put enough starts under way that the end of the first can wait. Return the status of a task that has started."""
+    for number in range(MANY_STARTS + 1):
+        harness.reports.put(str(number), PREPARING)
+    return TaskStatus(state=TaskState.RUNNING, ready=True, pid=7)
+
+
+async def test_many_starts_share_a_batch_but_the_last_ones_do_not_wait(harness: ReportsHarness) -> None:
+    started = start_many(harness)
+    harness.reports.put("0", started)
+    assert harness.wakes == 0
+    harness.reports.put("1", started)
+    assert harness.wakes == 1
+
+
+async def test_starts_that_hang_delay_another_only_briefly(harness: ReportsHarness) -> None:
+    harness.reports.put("0", start_many(harness))
+    await harness.clock.advance(TRANSIENT_DELAY_S)
+    assert harness.wakes == 1
+
+
+@pytest.mark.parametrize("status", [FAILED, RUNNING, TaskStatus(state=TaskState.PREPARING, image_volumes=("/data",))])
+async def test_other_statuses_do_not_wait_for_many_starts(harness: ReportsHarness, status: TaskStatus) -> None:
+    start_many(harness)
+    harness.reports.put("0", status)
+    assert harness.wakes == 1
