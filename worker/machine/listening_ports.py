@@ -49,6 +49,12 @@ def tcp_listeners() -> list[Listener]:
     return found
 
 
+def lacks_tcp_sockets(pid: int) -> bool:
+    """Return whether a process's network namespace is known to have no TCP socket in use. This does not block."""
+    lines = (proc.read(pid, "net/sockstat") + proc.read(pid, "net/sockstat6")).splitlines()
+    return {line.split()[2] for line in lines if line.startswith((b"TCP:", b"TCP6:"))} == {b"0"}
+
+
 def listeners(ports: Collection[int]) -> dict[int, set[int]]:
     """Return the inodes of listening TCP sockets, on any address, for each of `ports` that has a listener.
 

@@ -16,7 +16,13 @@ from swarmpy.model.workload.task import TaskStatus
 from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
-from swarmpy.worker.machine.listening_ports import Listener, listeners_in_session, sent_datagrams, tcp_listeners
+from swarmpy.worker.machine.listening_ports import (
+    Listener,
+    lacks_tcp_sockets,
+    listeners_in_session,
+    sent_datagrams,
+    tcp_listeners,
+)
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.task.shared_databases import SharedDatabaseMonitor
 from swarmpy.worker.task.state import Process
@@ -160,7 +166,12 @@ class StartMonitor:
         status = tracked.status
         if status.has_listened and status.listening_ports:
             return True, status.listening_ports
-        found = await asyncio.to_thread(self._own_listeners, tracked.id, status.pid)
+        # Listing takes two threads, and many containers that start together are all polled.
+        found = (
+            []
+            if lacks_tcp_sockets(status.pid)
+            else await asyncio.to_thread(self._own_listeners, tracked.id, status.pid)
+        )
         reachable = [listener for listener in found if not listener.is_loopback]
         listens = status.has_listened or bool(reachable)
         return listens, tuple(sorted({listener.port for listener in (reachable if listens else found)})[:_MAX_PORTS])
