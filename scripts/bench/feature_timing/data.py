@@ -352,7 +352,7 @@ async def _routes(bench: Bench, dashboard: Dashboard) -> None:
         expect(output.read_text().count("path=/"), count)
 
     for total in (10, 10_000):
-        await run(*curl, "--parallel", "--parallel-max=4", f"http://shop.test/{total}/[2-{total - sent}]")
+        await run(*curl, "--parallel", "--parallel-max", "4", f"http://shop.test/{total}/[2-{total - sent}]")
         await run(*curl, f"http://shop.test/{total}/last")
         await until(partial(has_request, f"/{total}/last"), what="the last request is in the log")
         logged, sent = output.rename(lines).read_text().count("\n"), total
