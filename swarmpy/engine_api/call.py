@@ -26,7 +26,7 @@ from swarmpy.engine_api.errors import ApiError, translate_error
 from swarmpy.engine_api.execs import ExecRegistry
 from swarmpy.engine_api.profiles import SocketAccessProfile
 from swarmpy.engine_api.projects import ProjectSocketScope
-from swarmpy.errors import SwarmError
+from swarmpy.errors import Code, SwarmError
 from swarmpy.event_bus import EventBus
 from swarmpy.image_build.buildkit.build import Builder
 from swarmpy.image_build.buildkit.control import BuildKit
@@ -35,6 +35,7 @@ from swarmpy.model.spec.labels import PruneFilter, parse_prune_filter
 from swarmpy.model.states import NodeRole
 from swarmpy.util import lenient_json
 from swarmpy.util.clock import SystemClock
+from swarmpy.util.suppress import suppress_code
 
 log = structlog.get_logger()
 
@@ -137,6 +138,11 @@ class EngineState:
             return own_id
         if not container_ids.is_id_prefix(ref):
             return ref
+        # Avoid a listing if the node has matched the ID in Docker's form. It also matches its own IDs, and hostnames.
+        with suppress_code(Code.NOT_FOUND, Code.INVALID_ARGUMENT):
+            match = (await self.client.containers.get(ref)).id
+            if container_ids.match_prefix(ref, (match,)) and not match.startswith(ref):
+                return match
         known = await self.client.containers.list(every=True)
         named = [container.id for container in known if container.name == ref]
         found = named or container_ids.match_prefix(ref, (container.id for container in known))

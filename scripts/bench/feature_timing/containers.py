@@ -211,6 +211,11 @@ async def _listings(bench: Bench, names: Sequence[str]) -> None:
     for refs in (names[:1], names):
         trial = partial(lambda refs, cli: counted(partial(inspect, refs, cli), len(refs)), refs)
         await bench.compare_commands(f"inspect, {len(refs)}", trial, {"client": counted(partial(get, refs), len(refs))})
+    clis = (bench.ours.cli, bench.api_cli, bench.docker.cli)
+    ids = {tuple(cli): (await run(*cli, "ps", "--all", "--quiet", "--filter=name=box")).split() for cli in clis}
+    await bench.compare_commands(
+        f"inspect, {LISTED} short IDs", lambda cli: counted(partial(inspect, ids[tuple(cli)], cli), LISTED)
+    )
     sample, client = printing(RUNNING + 1, "stats", "--no-stream", *names[:RUNNING]), partial(stats, names[:RUNNING])
     await bench.compare_commands(f"stats, {RUNNING} containers", sample, {"client": counted(client, RUNNING)})
 

@@ -170,7 +170,7 @@ async def services(bench: Bench) -> None:
         await calls.rollback((await calls.get("web")).service)
 
     policy = UpdateConfig(parallelism=0, is_said=True)
-    client = (
+    client: Sequence[Action | None] = (
         partial(calls.create, ServiceSpec(name="web", task=task("1"), update=policy, rollback=policy)),
         partial(calls.scale, "web", REPLICAS),
         partial(calls.modify, "web", lambda spec: replace(spec, task=task("2"))),
@@ -180,7 +180,14 @@ async def services(bench: Bench) -> None:
     )
     async with signed_in(bench) as dashboard:
         act = partial(_act, bench, dashboard, "web")
-        forms = (None, partial(act, "scale", REPLICAS), None, partial(act, "rollback"), partial(act, "scale", 1), None)
+        forms: Sequence[Action | None] = (
+            None,
+            partial(act, "scale", REPLICAS),
+            None,
+            partial(act, "rollback"),
+            partial(act, "scale", 1),
+            None,
+        )
         others = {"client": client, "dashboard": forms}
         await _compare_changes(bench, steps, lambda cli: [partial(run, *cli, *line) for line in lines], others)
         await _create_and_remove(bench)

@@ -10,6 +10,7 @@ from typing import Any, Final
 import msgspec
 from aiohttp import web
 
+from swarmpy.client.selection import NetworkFilter
 from swarmpy.client.service_results import ServiceStatus, ServiceWriteResult
 from swarmpy.docker_json.extension_fields import (
     mark_explicit_configs,
@@ -73,8 +74,8 @@ async def list_services(call: ApiCall) -> web.Response:
     return json_response(rows)
 
 
-async def _subnets(call: ApiCall) -> dict[str, str]:
-    return {network.id: network.subnet for network in await call.client.networks.list()}
+async def _subnets(call: ApiCall, ids: tuple[str, ...] = ()) -> dict[str, str]:
+    return {network.id: network.subnet for network in await call.client.networks.list(NetworkFilter(ids=ids))}
 
 
 def _document(service: Service, subnets: Mapping[str, str]) -> Document:
@@ -113,7 +114,9 @@ async def _path_service(call: ApiCall) -> Service:
 
 async def inspect(call: ApiCall) -> web.Response:
     document = _document_with_defaults if call.query_bool("insertDefaults") else _document
-    return json_response(document(await _path_service(call), await _subnets(call)))
+    service = await _path_service(call)
+    network_ids = tuple(vip.network_id for vip in service.endpoint.vips)
+    return json_response(document(service, await _subnets(call, network_ids) if network_ids else {}))
 
 
 async def create(call: ApiCall) -> web.Response:

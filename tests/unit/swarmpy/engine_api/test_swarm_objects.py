@@ -15,6 +15,7 @@ from aiohttp.test_utils import TestClient, TestServer
 from msgspec.structs import replace
 
 from swarmpy.client import Client
+from swarmpy.client.networks import Networks
 from swarmpy.engine_api.call import NO_HEADERS, EngineState
 from swarmpy.engine_api.server import make_app, make_runner
 from swarmpy.model.networking.endpoints import HostPort
@@ -391,3 +392,12 @@ async def test_a_registry_token_alone_counts_as_credentials(api: Api, cluster: F
     headers = {"X-Registry-Auth": base64.urlsafe_b64encode(b'{"registrytoken": "t"}').decode()}
     await api("POST /services/create", headers, Name="web", TaskTemplate={"ContainerSpec": {"Image": "web:1"}})
     assert [asked.auth.registry_token for call, asked in cluster.calls if call == "CreateService"] == ["t"]
+
+
+async def test_inspect_of_a_service_without_virtual_ips_reads_no_networks(
+    api: Api, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    service_id = await make_web(api)
+    monkeypatch.delattr(Networks, "list")
+    status, document = await api("GET /services/web")
+    assert (status, document["ID"]) == (200, service_id)
