@@ -33,6 +33,7 @@ class Stat:
         "session",
         "start_time",
         "stopped",
+        "terminal",
         "threads",
         "zombie",
     )
@@ -45,6 +46,7 @@ class Stat:
         self.parent = int(fields[1])
         self.group = int(fields[2])
         self.session = int(fields[3])
+        self.terminal = int(fields[4])  # the device number of the controlling terminal, or 0
         self.threads = int(fields[17])
         self.start_time = int(fields[19])
         self._ignored, self._caught = int(fields[30]), int(fields[31])

@@ -147,7 +147,7 @@ ONCE: Final = pytest.mark.parametrize("worker", ["crun"], indirect=True)
 @pytest.mark.parametrize(
     "settings",
     [
-        {"workdir": "/made/here", "limits": Resources(memory_bytes=64 << 20, pids=99)},
+        {"workdir": "/made/here", "env": ("HOME=",), "limits": Resources(memory_bytes=64 << 20, pids=99)},
         {"user": "1000:1000", "read_only": True, "oom_score_adj": 100, "isolation": Isolation(no_new_privileges=True)},
     ],
 )
@@ -199,6 +199,9 @@ async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path:
         owner = null_owner()
         await node.cli("exec", "--user=1000", "one", "sh", "-c", "until grep 100 /proc/self/oom_score_adj; do :; done")
         assert null_owner() == owner
+        await node.cli("exec", "--user=1000", "--tty", "one", "sh", "-c", "until [ -O $(tty) ]; do sleep 0.05; done")
+        await node.cli("exec", "one", "sh", "-c", "sleep 999 >/dev/null 2>&1 & echo $! >/daemon")
+        assert (await node.cli("exec", "one", "sh", "-c", "cat /proc/$(cat /daemon)/oom_score_adj")).out == "100\n"
         await node.cli("update", "--pids-limit=-1", "one")
         runtime, pid = (await node.cli("inspect", "--format={{.HostConfig.Runtime}} {{.State.Pid}}", "one")).out.split()
         assert runtime == "crun"
@@ -212,3 +215,9 @@ async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path:
         assert (await node.cli("logs", "one")).out == "last words\n"
         await node.cli("rm", "one")
         await until(lambda: not list(node.state_dir.glob("run/fifos/*")), what="the FIFOs' directory is gone")
+
+        await node.cli("run", "--detach", "--name=two", IMAGE, "sleep", "999")
+        (tmp_path / "crun").unlink()
+        await node.cli("restart", "--timeout=0", "two")
+        shown = await node.cli("inspect", "--format={{.HostConfig.Runtime}} {{.State.Status}}", "two")
+        assert shown.out == "runc running\n"

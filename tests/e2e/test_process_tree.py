@@ -105,6 +105,21 @@ async def test_background_processes_and_children_that_are_never_reaped_end_too(s
         assert signal.SIGKILL in await orphan_statuses(init)
 
 
+async def test_background_processes_end_if_the_runtime_has_created_the_group(tmp_path):
+    """crun 1.8 starts a session, forks the command and exits."""
+    async with command("sh -c '(sleep 772 &); echo $$ > pid; exec sleep 771' &", tmp_path) as (init, runtime):
+        await until(lambda: proc.read_stat(runtime) is None, what="the runtime has exited")
+        assert await signal_tree(int((tmp_path / "pid").read_text()), signal.SIGKILL, 10)
+        assert await orphan_statuses(init) == {signal.SIGKILL}
+
+
+async def test_the_group_of_a_running_parent_is_left_alone(tmp_path):
+    async with command("sh -c 'echo $$ > pid; exec sleep 771'; touch next", tmp_path) as (init, _):
+        assert await signal_tree(int((tmp_path / "pid").read_text()), signal.SIGKILL, 10)
+        assert await orphan_statuses(init) == set()
+    assert (tmp_path / "next").exists()
+
+
 @pytest.mark.parametrize("shell", ["sh", "bash"])
 async def test_handler_runs_and_sees_that_the_child_failed(shell, tmp_path):
     script = f"exec {shell} -c 'trap \"touch cleaned\" HUP; sleep 771; echo $? > status'"

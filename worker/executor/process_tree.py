@@ -64,8 +64,9 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
     stopped: set[int] = set()
     resumed: set[int] = set()
     signalled: set[int] = set()
+    group_id = _find_group(leader)
     while True:
-        tree = _scan(leader, signum, signalled)
+        tree = _scan(leader, group_id, signum, signalled)
         alive = {pid for pid, stat in tree.items() if not _has_exited(stat)}
         if alive <= signalled:
             return True
@@ -89,14 +90,21 @@ def _signal_tree(leader: int, signum: int, timeout_s: float) -> bool:
         time.sleep(_POLL_S)
 
 
-def _scan(leader: int, signum: int, signalled: Collection[int]) -> dict[int, proc.Stat]:
+def _find_group(leader: int) -> int:
+    """Return the ID of a command's own process group. crun 1.8 creates it in a process that then exits."""
+    stat = proc.read_stat(leader)
+    parent = proc.read_stat(stat.parent) if stat is not None else None
+    return stat.group if stat is not None and parent is not None and stat.session != parent.session else leader
+
+
+def _scan(leader: int, group_id: int, signum: int, signalled: Collection[int]) -> dict[int, proc.Stat]:
     """Return the leader's process group and its descendants, parents first.
 
     The children of a process that has been signalled are left out, since its signal handler has started them.
     """
     found = ((pid, proc.read_stat(pid)) for pid in proc.all_pids())
     stats = {pid: stat for pid, stat in found if stat is not None}
-    group = {pid: stat for pid, stat in stats.items() if pid == leader or stat.group == leader}
+    group = {pid: stat for pid, stat in stats.items() if pid == leader or stat.group == group_id}
     level = {pid: stat for pid, stat in group.items() if stat.parent not in group}
     tree: dict[int, proc.Stat] = {}
     while level := {pid: stat for pid, stat in level.items() if stat.zombie or not stat.ignores(signum)}:

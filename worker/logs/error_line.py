@@ -24,6 +24,8 @@ _DETAIL: Final = re.compile(
     rb"(LINE \d+|DETAIL|HINT|QUERY|CONTEXT|STATEMENT): |\[(SQL|parameters): |\(Background on this error|\s+Position: \d"
 )
 """The lines that PostgreSQL and its drivers, and SQLAlchemy, add after an error's message."""
+_CRUN_EXEC_ERROR: Final = re.compile(rb'\{"msg":"exec container process [^`]*`([^`]*)`: ([^"]*)"')
+"""What crun prints if the program is for another platform, or its interpreter is missing."""
 _PUNCTUATION: Final = re.compile(rb"[\s\x21-\x2f\x3a-\x40\x5b-\x60\x7b-\x7e]*")
 
 
@@ -32,6 +34,8 @@ def choose_error_line(lines: Sequence[bytes]) -> bytes:
     lines = [line for line in lines if line.strip()]
     is_quoted = False
     for line in reversed(lines):
+        if match := _CRUN_EXEC_ERROR.match(line):
+            return b"exec %b: %b" % (match[1], match[2].lower())
         if not (is_quoted or _DETAIL.match(line) or _PUNCTUATION.fullmatch(line)):
             return line
         is_quoted = bool(_POINTER.fullmatch(line))

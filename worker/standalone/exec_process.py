@@ -20,7 +20,12 @@ from swarmpy.util.clock import Clock
 from swarmpy.util.ids import new_id
 from swarmpy.util.retry import retry
 from swarmpy.worker.containerd.types import ProcessExit, ProcessStatus
-from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
+from swarmpy.worker.executor.container.crun_workarounds import (
+    apply_oom_score,
+    apply_oom_score_to_orphans,
+    chown_terminal,
+    exec_streams,
+)
 from swarmpy.worker.executor.container.start_errors import translate_start_error
 from swarmpy.worker.executor.process_tree import is_exec_process, signal_tree
 from swarmpy.worker.executor.protocol import signal_number
@@ -85,8 +90,8 @@ class ExecProcess:
         self.output: OutputReader | None = None
         self.stdin: StdinWriter | None = None
 
-    async def start(self, process: Mapping[str, Any], params: ExecParams) -> None:
-        """Create the FIFOs and start the process.
+    async def start(self, process: Mapping[str, Any], params: ExecParams, main_pid: int) -> None:
+        """Create the FIFOs and start the process. `main_pid` is the container's main process.
 
         Raises:
             SwarmError: if it cannot be started; the message gives the reason.
@@ -109,7 +114,9 @@ class ExecProcess:
             try:
                 self.pid = await self._tasks.start(self._id, self.id)
                 if is_crun:
+                    chown_terminal(self.pid, process)
                     apply_oom_score(self.pid, process)
+                    apply_oom_score_to_orphans(main_pid, process)
             except BaseException:
                 await asyncio.shield(self._delete_process())
                 raise
@@ -250,7 +257,7 @@ async def execute(
 
     async def start() -> AttachSessionResult | None:
         try:
-            await command.start(process, params)
+            await command.start(process, params, container.state.pid)
         except SwarmError as error:
             exit_code = start_error_exit_code(error.reason, EXIT_NOT_EXECUTABLE)
             return AttachSessionResult(exit_code, error.message, error.reason)

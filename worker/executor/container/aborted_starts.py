@@ -93,7 +93,7 @@ class AbortedStartTracker:
         self.forget(task_id)
 
     async def clear(self, task_id: str) -> None:
-        """Kill the shim of a start that has failed, and delete its cgroups and files."""
+        """Kill the shim of a container that does not run, and delete its cgroups and files."""
         await asyncio.to_thread(kill_shim, self._namespace, task_id)
         await self._cgroups.remove(task_id)
         await asyncio.to_thread(self._remove_leftovers, task_id)

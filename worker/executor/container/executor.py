@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import random
 import signal
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -47,6 +47,7 @@ from swarmpy.worker.executor.container.start_errors import (
     is_aborted_start_error,
     is_runtime_error,
     is_runtime_refusal,
+    is_undeletable,
     translate_start_error,
 )
 from swarmpy.worker.executor.container.teardown import ContainerTeardown, ignore_not_found
@@ -256,7 +257,7 @@ class ContainerExecutor:
         try:
             self._logs.create_files(assignment.id, owner)
         except OSError as error:
-            raise disk_error(self._directories.task_dir(assignment.id), error) from error
+            raise disk_error(Path(error.filename or self._directories.task_dir(assignment.id)), error) from error
         if assignment.stdin:
             self._files(assignment.id).stdin_fifo()
 
@@ -335,9 +336,19 @@ class ContainerExecutor:
         return await self._preparer.mounts.find_shared_storage(assignment, spec.get("mounts", ()))
 
     async def reset(self, assignment: Assignment) -> None:
-        await self._teardown.reset(assignment.id)
+        await self._tear_down(self._teardown.reset, assignment.id)
         self._signalled.discard(assignment.id)
         self._exit_watcher.erase(assignment.id)
+
+    async def _tear_down(self, step: Callable[[str], Awaitable[None]], task_id: str) -> None:
+        """Run a teardown step. If the container's runtime is gone, clean up without it, and raise a retryable error."""
+        try:
+            await step(task_id)
+        except SwarmError as error:
+            if not is_undeletable(error):
+                raise
+            await self._aborted_starts.clear(task_id)
+            raise SwarmError(Code.UNAVAILABLE, error.message) from error
 
     async def name_image_volumes(self, assignment: Assignment) -> tuple[str, ...]:
         async with self._teardown.task_lock(assignment.id):
@@ -496,7 +507,7 @@ class ContainerExecutor:
             self._reopen_log(assignment)
         with self._unsaved.announce_rescue(assignment):
             await self._sent.take_copies(assignment)  # COMPAT(0.10.0)
-            await self._teardown.release(assignment.id)
+            await self._tear_down(self._teardown.release, assignment.id)
             await self._aborted_starts.ensure_rolled_back(assignment.id)
             await self._sent.detach(assignment, will_return=assignment.id not in self._signalled)
             await self._image_volumes.carry_over(assignment, self._files(assignment.id))

@@ -305,7 +305,7 @@ class ContainerPreparer:
         unset_names = [entry for entry in task.container.env if "=" not in entry]
         env = build_env(image.config, node_env, spec_env(assignment, node), unset_names)
         env |= self._files.variables(assignment)
-        env.setdefault("HOME", user.home)
+        env["HOME"] = env.get("HOME") or user.home  # runc replaces an empty value too, but crun does not
         builtin_mounts = (*names, *_init_mounts(task.container.init))
         bundle = OciSpecInputs(
             hostname=node_env["HOSTNAME"],

@@ -57,6 +57,7 @@ _NO_RUNTIME_PATTERN: Final = re.compile(
     rf'binary not installed \\?"{SHIM}|(?:/log\.json: no such file or directory\)|OCI runtime exec failed): '
     rf"(?:{_RUNC_EXEC_PREFIX}executable file not|fork/exec (?P<path>[^\s:]+): no such file)"
 )
+_UNDELETABLE_PATTERN: Final = re.compile(r"failed to delete task: fork/exec [^\s:]+: no such file")
 _RUNTIME_ERROR_PATTERN: Final = re.compile(r"OCI runtime \w+ failed")
 # Matches runc's and crun's errors from inside the container, such as its process limit or a missing working directory.
 _IN_CONTAINER_PATTERN: Final = re.compile(r"start(?:ing)? container process|\b(?:chdir|clone|fork)\b(?!/)")
@@ -88,6 +89,11 @@ def is_runtime_error(error: SwarmError) -> bool:
 def is_runtime_refusal(error: SwarmError) -> bool:
     """Return whether the OCI runtime has definitely not created a container, so that another runtime may try."""
     return is_runtime_error(error) and not error.retryable and not re.search(_ID_IN_USE, error.message)
+
+
+def is_undeletable(error: SwarmError) -> bool:
+    """Return whether a shim cannot delete its stopped container, because the container's runtime was uninstalled."""
+    return _UNDELETABLE_PATTERN.search(error.message) is not None
 
 
 def is_containers_fault(error: SwarmError) -> bool:

@@ -31,3 +31,15 @@ def test_details_after_an_error_are_skipped(after):
 )
 def test_any_other_last_line_is_kept(text, expected):
     assert choose_error_line(text.encode().splitlines()).decode() == expected
+
+
+@pytest.mark.parametrize(
+    ("message", "expected"),
+    [
+        ("(missing dynamic library?) `/app`: No such file or directory", "exec /app: no such file or directory"),
+        ("`/app`: Exec format error", "exec /app: exec format error"),
+    ],
+)
+def test_cruns_exec_error_reads_like_runcs(message, expected):
+    line = f'{{"msg":"exec container process {message}","level":"error","time":"2027-01-05T21:49:51.184523Z"}}\n'
+    assert choose_error_line([line.encode()]).decode() == expected

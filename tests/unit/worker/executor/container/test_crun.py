@@ -15,6 +15,7 @@ from swarmpy.model.spec.service_spec import Isolation
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes, is_new_node, read_chosen_runtime
 from swarmpy.worker.executor.container.crun_probe import check_status, choose_default_runtime
 from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
+from swarmpy.worker.logs.fifos import FifoPlacement
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness
 
@@ -103,6 +104,14 @@ async def test_runc_gets_one_try_and_only_after_a_definite_failure_of_the_defaul
     with pytest.raises(SwarmError):
         await harness.executor.start(one, ports)
     assert harness.containerd.calls.count("create one") == attempts
+
+
+async def test_an_error_names_the_fifos_directory(harness: ExecutorHarness) -> None:
+    harness.logs.placement = FifoPlacement(harness.state, is_held=lambda: True, is_in_swarm=lambda: False)
+    (harness.state / "run").mkdir(exist_ok=True)
+    (harness.state / "run" / "fifos").touch()
+    with pytest.raises(SwarmError, match=r"cannot write \S+/run/fifos/one"):
+        await harness.executor.prepare(task("one"), ())
 
 
 def test_only_a_command_of_another_user_gets_pipes_for_its_missing_streams() -> None:
