@@ -63,7 +63,7 @@ class Deploys:
             services: with their full names, such as `shop_web`. They get the stack's label.
             prune: remove the stack's other services once `services` are confirmed to work.
             unused: the networks, secrets and configs to remove after that.
-            skip_backup: make no backups before a ready-made image changes.
+            skip_backup: make no backups before updating an image that the stack does not build.
             allow_regressions: accept that a task, a listener or a route stops working.
 
         Raises:

@@ -109,7 +109,9 @@ stack.add_command(stack_outdated)
 @click.option(
     "--allow-regressions", is_flag=True, help="Accept that a task, a listener or a route that worked stops working."
 )
-@click.option("--no-backup", is_flag=True, help="Do not run the backups before a ready-made image changes.")
+@click.option(
+    "--no-backup", is_flag=True, help="Make no backups before updating an image that the stack does not build."
+)
 @click.option("--prune", is_flag=True, help="Remove services that are no longer in the Compose files.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
 @_resolve_image_option
@@ -342,8 +344,8 @@ def rollback(session: Session, detach: bool, force: bool, quiet: bool, with_data
     Services that it changed get their earlier specs back. Nothing is created or removed, so the rollback is
     refused if one of those specs needs a service that has been removed.
 
-    With --with-data, the stack returns to the images and the backups from before its latest update of a ready-made
-    image. That lists its effects and asks first, and keeps the replaced data under another name.
+    With --with-data, the stack returns to the images and the backups from before its latest update of an image that
+    it does not build. That lists its effects and asks first, and keeps the replaced data under another name.
     """
     from swarmpy.cli.stack.rollback import roll_back_stack, roll_back_with_data
 

@@ -50,8 +50,8 @@ async def describe_protection_changes(client: Client) -> list[str]:
         *(f"  {change}" for change in changes),
         *opt_outs(changes),
         "This list cannot show what only an image declares. A stack's service keeps the data at a VOLUME, or in an "
-        "anonymous volume below its sent files, and a single replica waits for its node. A HEALTHCHECK restarts a task "
-        "only where that can help.",
+        "anonymous volume below its project files, and a single replica waits for its node. A HEALTHCHECK restarts a "
+        "task only where that can help.",
     ]
 
 

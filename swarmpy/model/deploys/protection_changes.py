@@ -37,7 +37,9 @@ class OptOut(enum.StrEnum):
         "To have every failed check kill its task, set `x-swarmpy.kill_unhealthy: true` (`--kill-unhealthy`); that "
         "restarts no task."
     )
-    SENT_FILES = "To keep sent files read-only, add `:ro` to the mount; that replaces the service's tasks once."
+    SENT_FILES = (
+        "To keep the project's files read-only, add `:ro` to the mount; that replaces the service's tasks once."
+    )
 
 
 class ProtectionChange(NamedTuple):
