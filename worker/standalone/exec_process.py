@@ -348,7 +348,8 @@ def build_exec_env(
     env = dict(pair.partition("=")[::2] for pair in main_env)
     if tty:
         env.setdefault("TERM", "xterm")
-    if home and not any(pair.startswith("HOME=") for pair in configured_env):
+    # An empty HOME counts as unset: runc replaces it, but crun does not.
+    if home and not dict(pair.partition("=")[::2] for pair in configured_env).get("HOME"):
         env["HOME"] = home
-    env.update(pair.partition("=")[::2] for pair in requested_env)
+    env.update(pair.partition("=")[::2] for pair in requested_env if pair != "HOME=")
     return env

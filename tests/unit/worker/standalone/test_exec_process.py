@@ -29,3 +29,9 @@ def test_tty_sets_term_and_requested_variables_win() -> None:
     found = build_exec_env(PRESENT, (), ("A=2", "TERM=dumb"), tty=True)
     assert found == {"PATH": "/bin", "HOME": "/root", "A": "2", "TERM": "dumb"}
     assert build_exec_env(PRESENT, (), (), tty=True)["TERM"] == "xterm"
+
+
+def test_empty_home_is_replaced_as_runc_does() -> None:
+    assert build_exec_env(PRESENT, (), ("HOME=",))["HOME"] == "/root"
+    assert build_exec_env(PRESENT, (), ("HOME=",), home="/home/app")["HOME"] == "/home/app"
+    assert build_exec_env(PRESENT, ("HOME=",), (), home="/home/app")["HOME"] == "/home/app"
