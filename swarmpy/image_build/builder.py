@@ -137,8 +137,6 @@ async def run_build(buildah: Buildah, spec: BuildSpec, bases: BaseImages, direct
     platform, id_file = _parse_target_platform(spec.platform), directory / "id"
     spec = await asyncio.to_thread(_with_ignore_file, spec, directory)
     spec, has_all = await _provide_bases(buildah, spec, platform, bases, directory)
-    if spec.whole_context is not None and not has_all:  # a base image's ONBUILD instructions may read any file
-        spec = replace(spec, context=await spec.whole_context())
     async with removed_after_failure(buildah) as options:
         arguments = _build_arguments(spec, first_name, platform, id_file, may_pull=not has_all)
         await buildah.run("build", *options, *arguments)
@@ -241,6 +239,9 @@ async def _provide_bases(
         if (name, platforms[use]) not in provided:
             provided.add((name, platforms[use]))
             await bases.provide(use.name, str(platforms[use]), aliases.get(use, ""))
+    has_all = file is not None and all(use.is_resolved for use in uses) and not bases.have_triggers
+    if spec.whole_context is not None and not has_all:  # a base image's ONBUILD instructions may read any file
+        spec = replace(spec, context=await spec.whole_context())
     explicit = text
     if await asyncio.to_thread(needs_conversion, text) and await _needs_absolute_targets(buildah):
         states: dict[int, StageState | int] = {}
@@ -256,7 +257,7 @@ async def _provide_bases(
         rewritten = directory / "Dockerfile"
         await asyncio.to_thread(rewritten.write_text, explicit, "utf-8", "surrogateescape")
         spec = replace(spec, file=str(rewritten))
-    return spec, file is not None and all(use.is_resolved for use in uses) and not bases.have_triggers
+    return spec, has_all
 
 
 async def _needs_absolute_targets(buildah: Buildah) -> bool:

@@ -63,8 +63,7 @@ class SessionFiles(FileSyncServicer, SecretsServicer, SSHServicer, UploadService
         paths = [
             path
             for path, name in names.items()
-            if (not wanted or any(fnmatch.fnmatchcase(f"{name}/", f"{one}/*") for one in wanted))
-            and not ignored_by(name, ignored)
+            if (not wanted or any(_is_on_path(name, pattern) for pattern in wanted)) and not ignored_by(name, ignored)
         ]
         for path in paths:
             yield Packet(stat=_stat(path, names[path]))
@@ -128,6 +127,11 @@ async def _until_end(packets: Any) -> AsyncIterator[Packet]:
 
 def ignored_by(path: str, patterns: Sequence[str]) -> bool:
     return any(path == pattern or path.startswith(f"{pattern}/") for pattern in patterns)
+
+
+def _is_on_path(name: str, pattern: str) -> bool:
+    """Return whether `name` matches the pattern, is inside a match, or is a parent of a possible match."""
+    return all(map(fnmatch.fnmatchcase, name.split("/"), pattern.split("/")))
 
 
 def _stat(path: Path, name: str) -> session_pb2.Stat:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import glob
+import itertools
 import posixpath
 from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
@@ -52,6 +54,8 @@ async def fetch_inputs(
 
     only = () if paths is None else paths or (DOCKERIGNORE,)  # an empty list would fetch everything
     ignore_patterns = "" if source.upload else await _fetch_directory(sessions, source.context, context, ignored, only)
+    if await asyncio.to_thread(_has_symlink, context, paths or ()):
+        context, paths = await whole_context(), None
     (build_dir / "ignore").write_text(ignore_patterns, encoding="utf-8")
     contexts = dict(source.images)
     for number, (name, directory) in enumerate(source.contexts.items()):
@@ -88,6 +92,19 @@ def _dockerfile_candidates(wanted: str) -> Sequence[str]:
     """Return the file names to try for a Dockerfile; `Dockerfile` may also be lowercase."""
     directory, name = posixpath.split(wanted)
     return (wanted, posixpath.join(directory, name.lower())) if name == _DEFAULT_DOCKERFILE else (wanted,)
+
+
+def _has_symlink(context: Path, paths: Sequence[str]) -> bool:
+    """Return whether any of `paths`, which may have wildcards, is a symlink or goes through one.
+
+    A client may then omit the target. It follows a symlink for only one path, and none that comes after a wildcard.
+    """
+    return any(
+        (context / match).is_symlink()
+        for path in paths
+        for prefix in itertools.accumulate(path.split("/"), posixpath.join)
+        for match in glob.iglob(prefix, root_dir=context, include_hidden=True)  # noqa: PTH207  # Path.glob rejects `**.py`
+    )
 
 
 async def _fetch_directory(

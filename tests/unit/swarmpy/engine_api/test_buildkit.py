@@ -48,6 +48,7 @@ class Program:
         self.words: tuple[str, ...] = ()
         self.context: dict[str, str] = {}
         self.secrets: list[str] = []
+        self.dockerfile = ""
         self.ignored = ""
         self.echo = b""
         self.output = OUTPUT
@@ -77,6 +78,7 @@ class Program:
     def _look(self, words: tuple[str, ...]) -> None:
         top = Path(words[-1])
         self.context = {str(path.relative_to(top)): path.read_text() for path in top.rglob("*") if path.is_file()}
+        self.dockerfile = Path(words[words.index("--file") + 1]).read_text()
         self.ignored = next(Path(w.partition("=")[2]).read_text() for w in words if w.startswith("--ignorefile="))
         for kind, place in (w.split(",dest=") for w in words if w.startswith("--output=")):
             _ = shutil.copytree(top, place, symlinks=True) if kind.endswith("local") else Path(place).write_text("all")
@@ -187,6 +189,35 @@ async def test_only_files_that_a_step_or_a_trigger_may_read_are_fetched(
         await build(channel, {})
     assert program.context.keys() == expected
     assert ("other" in files.sent) == ("other" in expected)
+
+
+@pytest.mark.parametrize("source", ["s*/.link", "src/*link", "src/.link/app"])
+async def test_whole_context_is_fetched_for_a_path_with_a_symlink(
+    engine: Path, program: Program, files: SessionFiles, project: Path, source: str
+) -> None:
+    """A client omits a symlink's target after a wildcard, or if an earlier path has gone through the same symlink."""
+    (project / "Dockerfile").write_text(f"FROM box\nCOPY {source} /\n")
+    (project / "src" / ".link").symlink_to("deep")
+    async with grpc_channel(engine) as channel:
+        await build(channel, {})
+    assert "src/deep/app" in program.context
+
+
+async def test_mount_of_a_stage_is_not_cached_if_a_trigger_reads_changed_files(
+    engine: Path, program: Program, files: SessionFiles, project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    config = b'{"config": {"OnBuild": ["COPY . /"]}}'
+    monkeypatch.setitem(globals(), "CONFIG", config)
+    monkeypatch.setitem(globals(), "ID", digest_of(config).removeprefix("sha256:"))
+    (project / ".dockerignore").unlink()
+    (project / "Dockerfile").write_text("FROM box AS one\nFROM box\nRUN --mount=from=one,target=/one ls\n")
+    dockerfiles = set()
+    for content in ("old", "newer"):
+        (project / "other").write_text(content)
+        async with grpc_channel(engine) as channel:
+            await build(channel, {})
+        dockerfiles.add(program.dockerfile)
+    assert len(dockerfiles) == 2
 
 
 async def test_failure_is_reported_on_its_step(engine: Path, program: Program, files: SessionFiles) -> None:
