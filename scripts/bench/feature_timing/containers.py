@@ -99,7 +99,7 @@ async def _cp(bench: Bench, source: Path, work: str) -> None:
     """Time copies of a directory into the container and out of it. The client's calls move tar archives."""
     containers, inside = bench.ours.node.client.containers, f"/{source.name}"
     copy, archive = bench.scratch / "copy", bench.scratch / "archive.tar"
-    await run("tar", "-C", source.parent, "-cf", archive, source.name)
+    await run("tar", "--blocking-factor=1", "-C", source.parent, "-cf", archive, source.name)  # without padding
     files = [str(path.relative_to(source)) for path in source.rglob("*") if path.is_file()]  # noqa: ASYNC240 (untimed)
 
     async def check_inside(cli: Command) -> None:
