@@ -363,7 +363,8 @@ async def _routes(bench: Bench, dashboard: Dashboard) -> None:
                 "CLI": program(*cli, "route", "logs", *options, "shop.test", stdout=output, after=found),
                 "client": Trial(partial(search, pattern), after=found),
                 "dashboard": counted(
-                    partial(dashboard.count, "path=/", "/logs/download", requests="all", q=pattern), count
+                    partial(dashboard.count, "path=/", "/logs/download", requests="all", route="shop.test", q=pattern),
+                    count,
                 ),
             }
             peer = program("grep", pattern, lines, stdout=output, after=found)
