@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.machine.access_times import open_keeping_atime
 
 SHORTAGE_ERRNOS: Final = frozenset({errno.EAGAIN, errno.EINTR, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Errnos for a lack of memory, buffer space or descriptors. The operation had no effect and can be retried."""
@@ -41,7 +42,8 @@ def read_record(path: Path) -> bytes:
         OSError: the file is missing or the disk has failed.
     """
     try:
-        return path.read_bytes()
+        with open(path, "rb", buffering=0, opener=open_keeping_atime) as file:
+            return file.read()
     except OSError as error:
         if not is_shortage(error):
             raise

@@ -25,6 +25,7 @@ from swarmpy.model.storage.engines import (
     is_in_disposable,
 )
 from swarmpy.model.storage.written_files import FileKind, classify
+from swarmpy.worker.machine.access_times import open_keeping_atime
 
 MAX_DEPTH: Final = 64
 MAX_PATH_BYTES: Final = 2048
@@ -113,7 +114,7 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
     """Yield a DataFile or None for every entry below a directory, so that the caller can limit the entries read."""
     with contextlib.ExitStack() as stack:
         try:
-            descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
+            descriptor = open_keeping_atime(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, parent)
             stack.callback(os.close, descriptor)
             entries = stack.enter_context(os.scandir(descriptor))
         except OSError as error:
@@ -169,7 +170,7 @@ def _is_sqlite(parent: int, name: str) -> bool:
     try:
         if not stat.S_ISREG(os.fstat(pinned).st_mode):
             return False
-        with Path(f"/proc/self/fd/{pinned}").open("rb", buffering=0) as file:
+        with open(f"/proc/self/fd/{pinned}", "rb", buffering=0, opener=open_keeping_atime) as file:
             return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
     finally:
         os.close(pinned)

@@ -16,6 +16,7 @@ from swarmpy.worker.executor.container import rescued_volumes
 from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.rescued_volumes import MAX_EXTRA_BYTES, Rescue, choose_expired
 from swarmpy.worker.executor.container.unsaved_files import summarize
+from swarmpy.worker.machine.transient_errors import read_record
 from swarmpy.worker.volume.store import anonymous_name
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness
@@ -144,3 +145,14 @@ async def test_a_task_is_not_released_until_its_files_are_kept(harness, monkeypa
         await harness.executor.release(assignment, ())
     await harness.executor.release(assignment, ())
     assert kept_files(harness) == {"a.db": "1"}
+
+
+def test_a_search_changes_no_access_time(tmp_path):
+    """Each change would be a write to the disk, and would tell a cache's cleaner that the file is in use."""
+    write_files(tmp_path, {"app/notes": SQLITE})
+    paths = (tmp_path, tmp_path / "app", tmp_path / "app/notes")
+    for path in paths:
+        os.utime(path, ns=(1, path.stat().st_mtime_ns))
+    assert summarize("web", "t", [SearchRoot(tmp_path, "/", 0)]).paths == ("/app/notes",)
+    assert read_record(paths[-1]) == SQLITE
+    assert [path.stat().st_atime_ns for path in paths] == [1, 1, 1]

@@ -10,6 +10,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.network import Network, NetworkSpec
+from swarmpy.worker.machine import transient_errors
 from swarmpy.worker.standalone.local.store import LocalNetworks
 from swarmpy.worker.standalone.record import ContainerRecordStore
 from swarmpy.worker.task.journal import FileJournal
@@ -24,10 +25,10 @@ from tests.unit.worker.task.test_journal import record
 def short(monkeypatch: pytest.MonkeyPatch) -> Callable[[], None]:
     """Return what takes the last descriptors."""
 
-    def read_bytes(path: Path) -> bytes:
-        raise OSError(errno.EMFILE, "Too many open files", str(path))
+    def refuse(path: str, flags: int) -> int:
+        raise OSError(errno.EMFILE, "Too many open files", path)
 
-    return lambda: monkeypatch.setattr(Path, "read_bytes", read_bytes)
+    return lambda: monkeypatch.setattr(transient_errors, "open_keeping_atime", refuse)
 
 
 def files(place: Path) -> set[str]:
