@@ -65,7 +65,6 @@ def exec_(session: Session, /, ref: str, command: tuple[str, ...], node: str | N
             detach=detach,
             privileged=flags.enabled("privileged"),
             size=window_size() if tty else None,
-            lend_pipes=node is None and client.remote is None and client.has_node,
         )
         async with opening as attachment:
             return await relay_streams(session, attachment, stdin=stdin, sig_proxy=not tty, keys=keys if tty else b"")

@@ -8,11 +8,9 @@ from collections.abc import Callable, Coroutine
 from types import SimpleNamespace
 from typing import Any
 
-import pytest
 from click.testing import CliRunner
 
 from swarmpy.cli.container.copy import stream_from_thread
-from swarmpy.cli.container.exec_attach import exec_
 from swarmpy.cli.container.inspect import inspect
 from swarmpy.cli.session import Session
 from swarmpy.client.containers import COPY_BYTES
@@ -20,19 +18,14 @@ from swarmpy.model.spec.container import Container, ContainerConfig
 from swarmpy.model.spec.service_spec import Mount, TaskSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.volume import LocalVolume
-from tests.unit.swarmpy.engine_api import test_containers
 
 
 class FakeNode:
     """A client and all of its parts. Every container has the volume `data`."""
 
-    def __init__(self, *, remote: object = None, has_node: bool = True) -> None:
+    def __init__(self) -> None:
         self.containers = self.volumes = self.node = self
-        self.remote, self.has_node = remote, has_node
         self.calls: list[str] = []
-
-    def on_node(self, ref: str) -> FakeNode:
-        return self
 
     async def get(self, ref: str, *, size: bool) -> Container:
         mount = Mount(type=MountType.VOLUME, source="data", target="/data")
@@ -45,10 +38,6 @@ class FakeNode:
     async def info(self) -> SimpleNamespace:
         self.calls.append("info")
         return SimpleNamespace(description=SimpleNamespace(storage_driver="overlayfs"))
-
-    async def exec(self, ref: str, command: object, *, lend_pipes: bool, **_: object) -> test_containers.Session:
-        self.calls.append("pipes" if lend_pipes else "stream")
-        return test_containers.Session()
 
 
 def invoke(node: FakeNode, command: Any, *args: str) -> str:
@@ -65,20 +54,6 @@ def test_inspect_reads_the_node_once_for_all_containers() -> None:
     node = FakeNode()
     shown = invoke(node, inspect, "--format={{.Driver}} {{range .Mounts}}{{.Source}}{{end}}", "a", "b", "c")
     assert (shown, node.calls) == ("overlayfs /volumes/data\n" * 3, ["volumes", "info"])
-
-
-@pytest.mark.parametrize(
-    ("client", "flags", "way"),
-    [
-        ({}, (), "pipes"),
-        ({}, ("--node=n2",), "stream"),
-        ({"remote": "ssh"}, (), "stream"),
-        ({"has_node": False}, (), "stream"),
-    ],
-)
-def test_exec_opens_the_pipes_only_on_the_same_host(client: dict[str, Any], flags: tuple[str, ...], way: str) -> None:
-    node = FakeNode(**client)
-    assert (invoke(node, exec_, *flags, "web", "true"), node.calls) == ("out", [way])
 
 
 async def test_small_writes_are_sent_in_full_chunks() -> None:
