@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import fcntl
-import shutil
 import subprocess
 import sys
 import tarfile
@@ -14,14 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import ROOT
-from scripts.cluster.release import RELEASES, export_sources, python_for
+from scripts.cluster.release import RELEASES, export_sources
 from scripts.trial.deployment import TrialError
 from swarmpy.provision.archive import ReleaseArchive, read_archive
 from swarmpy.provision.assembly.assembler import PACKAGE
 from swarmpy.provision.assembly.contents import own_files
 
 _CACHE: Final = ROOT / "build" / "qualify" / "archives"
-_TERMINAL: Final = "swarmpy/dashboard/static/vendor"
 
 
 def candidate(commit: str, given: Path | None) -> ReleaseArchive:
@@ -60,8 +58,7 @@ def changed_files(archive: Path, package: Path) -> list[str]:
 def _exported(commit: str) -> Iterator[Path]:
     with tempfile.TemporaryDirectory() as directory:
         export_sources(commit, Path(directory))
-        if (ROOT / _TERMINAL).exists():  # the terminal's files are added by an installation, and are not in Git
-            shutil.copytree(ROOT / _TERMINAL, Path(directory, _TERMINAL))
+        subprocess.run(["make", "dev"], cwd=directory, check=True)  # it may need libraries that the checkout does not
         yield Path(directory)
 
 
@@ -73,7 +70,7 @@ def _build_once(commit: str, sources: contextlib.AbstractContextManager[Path]) -
         if not any(directory.glob("*.sha256")):  # the checksum is written last, so it marks a complete build
             print(f"Building the archive of {commit} into {directory}; this takes a few minutes.", flush=True)
             with sources as tree:
-                python = sys.executable if tree == ROOT else python_for(tree)
+                python = sys.executable if tree == ROOT else tree / ".venv/bin/python"
                 if subprocess.run([python, "-m", "scripts.archive", directory], cwd=tree, check=False).returncode:
                     raise TrialError(f"the archive of {commit} could not be built: see the output above")
     (path,) = directory.glob("*.tar.gz")
