@@ -21,6 +21,7 @@ class StdioPipes:
         self._outputs = outputs
         self._stdin = stdin
         self._registered_readers: list[int] = []
+        self._writable = asyncio.Event()
 
     @classmethod
     def open(cls, directory: Path, *, stdin: bool) -> Self | None:
@@ -92,15 +93,18 @@ class StdioPipes:
                 self.close_input()
 
     async def _wait_writable(self, descriptor: int) -> None:
-        loop, woken = asyncio.get_running_loop(), asyncio.Event()
-        loop.add_writer(descriptor, woken.set)
+        loop = asyncio.get_running_loop()
+        self._writable.clear()
+        loop.add_writer(descriptor, self._writable.set)
         try:
-            await woken.wait()
+            await self._writable.wait()
         finally:
             if self._stdin is not None:
                 loop.remove_writer(descriptor)
 
     def close_input(self) -> None:
+        """Close the command's stdin. A `write` that is waiting returns, and drops the rest of its data."""
+        self._writable.set()
         descriptor, self._stdin = self._stdin, None
         if descriptor is not None:
             asyncio.get_running_loop().remove_writer(descriptor)

@@ -108,6 +108,8 @@ class ContainerSession:
     async def _events_from_pipes(self, pipes: StdioPipes) -> AsyncGenerator[SessionEvent]:
         """Yield output from the command's pipes, then its exit event. After the exit, the pipes are drained first."""
         last = asyncio.ensure_future(self._read_response())
+        # The caller may be blocked on its output when the worker dies, and would keep the command waiting for input.
+        last.add_done_callback(lambda _: pipes.close_input())
         try:
             left_bytes = MAX_REMAINING_BYTES
             while left_bytes > 0:

@@ -16,6 +16,7 @@ from scripts.cluster import Node, until
 from scripts.cluster.node import PROGRAM
 from scripts.cluster.processes import is_running
 from tests.support import docker_registry
+from tests.support.docker_cli import DOCKER, Docker
 from tests.support.images import busybox_image, push
 from tests.support.single_node import single_node
 
@@ -61,11 +62,13 @@ async def test_port_stays_with_its_current_container(node: Node, image: str) -> 
     await node.cli("rm", "-f", "former", "present", "third")
 
 
-async def test_exec_finishes_after_its_client_disconnects(node: Node, image: str) -> None:
-    """It says more than anybody reads, and waits for input that no longer comes."""
+@pytest.mark.parametrize("client", ["swarmpy", pytest.param("docker", marks=pytest.mark.needs("docker"))])
+async def test_exec_finishes_after_its_client_disconnects(node: Node, image: str, client: str) -> None:
+    """The command writes more than its stalled client reads, and then waits for input that no longer comes."""
     await node.cli("run", "-d", "--name", "busy", image)
     script = f"touch /begun; dd if=/dev/zero bs=1024 count={FLOOD_KIB}; cat; touch /ended"
-    words = [str(PROGRAM), "--state-dir", str(node.state_dir), "exec", "-i", "busy", "sh", "-c", script]
+    program = (DOCKER, "-H", Docker(node).host) if client == "docker" else (PROGRAM, "--state-dir", node.state_dir)
+    words = [*program, "exec", "-i", "busy", "sh", "-c", script]
     pipe = asyncio.subprocess.PIPE
 
     async def has(path: str) -> bool:

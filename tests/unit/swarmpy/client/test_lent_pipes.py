@@ -12,6 +12,7 @@ import pytest
 from swarmpy.client.lent_pipes import StdioPipes
 from swarmpy.worker.logs.format import Stream
 from swarmpy.worker.standalone.pipes import OutputReader
+from tests.support.clock import settle
 
 
 @pytest.fixture
@@ -99,5 +100,18 @@ async def test_stdin_applies_backpressure(command: Command, tmp_path: Path) -> N
     await writing
     pipes.close_input()
     assert os.read(command.stdin, 1) == b""
+    command.end()
+    pipes.close()
+
+
+async def test_closing_stdin_ends_a_blocked_write(command: Command, tmp_path: Path) -> None:
+    pipes = StdioPipes.open(tmp_path, stdin=True)
+    assert pipes is not None
+    writing = asyncio.create_task(pipes.write(bytes(300_000)))
+    await settle()
+    assert not writing.done()
+    pipes.close_input()
+    await settle()
+    assert writing.done()
     command.end()
     pipes.close()
