@@ -40,7 +40,7 @@ def ping(session: Session, refs: Sequence[str], show_all: bool, mesh: bool, form
     """Test the round trip, loss and MTU between nodes.
 
     With one NODE, test its pairs with all others; with several, the pairs among them. Exit with status 1 if a pair is
-    broken or a node could not be tested. Without the mesh, the overlay networks' UDP port is not tested.
+    broken or a node could not be tested. An overlay network is tested only between nodes that run its tasks.
     """
 
     async def work(client: Client) -> list[PingResult]:

@@ -120,7 +120,7 @@ SCALAR_FLAGS: Final = (
     Flag(
         "volume-affinity",
         "prefer|require|none",
-        "Keep tasks on the node with their local volumes (default: require for per-slot volumes, else prefer)",
+        "Keep tasks on the node with their local volumes (default: require; prefer for spread replicas)",
     ),
     Flag("replicas-max-per-node", "NUMBER", "Maximum number of tasks per node, 0 for unlimited"),
     Flag("reserve-cpu", "CPUS", "CPUs to reserve per task"),

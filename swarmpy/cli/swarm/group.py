@@ -54,7 +54,7 @@ SETTINGS_FLAGS: Final = (
     Flag(
         "defaults",
         "safe|docker",
-        "Defaults for updates and for services that share a volume (default: safe)",
+        "Defaults for an omitted update order, failure action or restart policy (default: safe)",
     ),
     Flag("dispatcher-heartbeat", "DURATION", "Heartbeat period of workers (default: 2s)"),
     Flag("firewall", "", "Enable ufw on every node, and keep the swarm's rules in it; stop with --firewall=false"),
