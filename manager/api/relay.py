@@ -7,7 +7,6 @@ are passed on undecoded, and the leader identifies the caller in the same way as
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import AsyncIterator, Callable
 from functools import partial
 from typing import Any
@@ -18,6 +17,7 @@ import grpc.aio
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, LeaderForwarder
 from swarmpy.rpc.policy import Runs, policy_of
+from swarmpy.rpc.server import relay_requests
 from swarmpy.rpc.status import ANY_LEADER, RELAY_KEY, to_error
 from swarmpy.rpc.tunnel import TUNNEL_KEY
 from swarmpy.util.aio.cancellation import race
@@ -67,7 +67,7 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
 
         try:
             with self._forwarder.consensus.on_leader_change(check_leader):
-                await race(_pass_responses(call, context), _pass_requests(requests, call), is_deposed.wait())
+                await race(_pass_responses(call, context), relay_requests(requests, call), is_deposed.wait())
         except grpc.RpcError as error:
             raise to_error(error) from error
         finally:
@@ -79,15 +79,3 @@ class NodeRelayInterceptor(grpc.aio.ServerInterceptor):
 async def _pass_responses(call: Any, context: Any) -> None:
     while (response := await call.read()) is not grpc.aio.EOF:
         await context.write(response)
-
-
-async def _pass_requests(requests: AsyncIterator[bytes], call: Any) -> None:
-    """Forward the request stream and close it, then wait until cancelled.
-
-    This must not return, because the responses and the final status are still being relayed.
-    """
-    with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):
-        async for request in requests:
-            await call.write(request)
-        await call.done_writing()
-    await asyncio.Event().wait()

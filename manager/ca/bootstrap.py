@@ -18,7 +18,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.ca.authority import CertificateAuthority, IssuedNodeCertificate
 from swarmpy.model.states import Availability
-from swarmpy.rpc.bootstrap import read_frame, write_frame
+from swarmpy.rpc.bootstrap import membership_request_id, read_frame, write_frame
 from swarmpy.security.identity import Identity
 from swarmpy.security.tls_server import server_context
 from swarmpy.util.addresses import Address
@@ -161,19 +161,12 @@ async def admit_node(
         request.csr_pem,
         hostname=request.hostname[:253],
         availability=availability,
-        request_id=_request_id(request),
+        request_id=membership_request_id(request),
         takes_chain=request.takes_chain,
         mesh_problem=request.mesh_problem[:500],
     )
     log.info("node_admitted", node=issued.name.node_id, hostname=request.hostname)
     return to_response(issued)
-
-
-def _request_id(request: pb.IssueCertificateRequest) -> str:
-    if not 0 < len(request.request_id) <= 64:
-        raise invalid("request_id is missing or longer than 64 characters: generate it once and reuse it for retries")
-    # The prefix keeps these ids apart from the request ids of other calls, whose stored results are not node ids.
-    return f"{type(request).__name__}/{request.request_id}"
 
 
 async def listen(address: Address, clients: str) -> socket.socket:

@@ -10,8 +10,8 @@ from typing import Any
 
 from swarmpy.api.v1 import membership_pb2 as pb
 from swarmpy.api.v1 import membership_pb2_grpc, node_pb2
-from swarmpy.errors import invalid
 from swarmpy.manager.membership.admission import RaftMembershipApi
+from swarmpy.rpc.bootstrap import membership_request_id
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
 
@@ -32,7 +32,7 @@ class MembershipServicer(membership_pb2_grpc.MembershipServicer):
 
     async def JoinManagers(self, request: pb.JoinManagersRequest, context: Any) -> pb.JoinManagersResponse:
         result = await self._admission.join(
-            self._caller(context), request.addr, request.feature_level, _request_id(request)
+            self._caller(context), request.addr, request.feature_level, membership_request_id(request)
         )
         response = pb.JoinManagersResponse(member_id=result.member_id, feature_level=result.feature_level)
         for member_id, node_id, addr in result.members:
@@ -40,16 +40,10 @@ class MembershipServicer(membership_pb2_grpc.MembershipServicer):
         return response
 
     async def LeaveManagers(self, request: pb.LeaveManagersRequest, context: Any) -> pb.LeaveManagersResponse:
-        await self._admission.leave(self._caller(context), _request_id(request))
+        await self._admission.leave(self._caller(context), membership_request_id(request))
         return pb.LeaveManagersResponse()
 
     async def AdmitNode(
         self, request: node_pb2.IssueCertificateRequest, context: Any
     ) -> node_pb2.IssueCertificateResponse:
         return await self._admit(request)
-
-
-def _request_id(request: Any) -> str:
-    if not 0 < len(request.request_id) <= 64:
-        raise invalid("request_id is missing or longer than 64 characters: generate it once and reuse it for retries")
-    return f"{type(request).__name__}/{request.request_id}"

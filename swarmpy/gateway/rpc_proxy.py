@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 from collections.abc import AsyncIterator
 from functools import partial
 from typing import Any, Final
@@ -20,6 +18,7 @@ from swarmpy.gateway.manager_link import CredentialTransport, ManagerLink
 from swarmpy.gateway.methods import forwarded_methods
 from swarmpy.rpc.dial import SERVER, Options
 from swarmpy.rpc.policy import Users, policy_of
+from swarmpy.rpc.server import relay_requests
 from swarmpy.rpc.status import NODE_KEY, STALE_KEY, to_error
 from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER
 from swarmpy.security.user_tokens import TOKEN_SCHEME, parse_user_token
@@ -112,7 +111,7 @@ async def _forward(
     options = {"timeout": context.time_remaining(), "metadata": metadata}
     if descriptor.client_streaming:  # on the wire, a client-streaming call looks like a bidirectional one
         call = channel.stream_stream(method)(**options)
-        await race(_relay_responses(call, context), _relay_requests(requests, call))
+        await race(_relay_responses(call, context), relay_requests(requests, call))
     elif descriptor.server_streaming:
         await _relay_responses(channel.unary_stream(method)(await _only_request(requests), **options), context)
     else:
@@ -127,11 +126,3 @@ async def _relay_responses(call: Any, context: Any) -> None:
             await context.write(response)
     finally:
         call.cancel()
-
-
-async def _relay_requests(requests: AsyncIterator[bytes], call: Any) -> None:
-    with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended; its responses say why
-        async for request in requests:
-            await call.write(request)
-        await call.done_writing()
-    await asyncio.Event().wait()  # do not return: the responses are still being relayed

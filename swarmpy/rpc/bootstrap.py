@@ -1,9 +1,9 @@
-"""Framing for the bootstrap (node join) protocol: a 4-byte big-endian length, then a protobuf message."""
+"""The bootstrap (node join) protocol. A frame is a 4-byte big-endian length, then a protobuf message."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final, TypeVar
+from typing import Any, Final, TypeVar
 
 from google.protobuf.message import DecodeError, Message
 
@@ -36,3 +36,11 @@ async def write_frame(writer: asyncio.StreamWriter, message: Message) -> None:
     data = message.SerializeToString()
     writer.write(len(data).to_bytes(4, "big") + data)
     await writer.drain()
+
+
+def membership_request_id(request: Any) -> str:
+    """Return the id under which the store records a node's request to join or leave."""
+    if not 0 < len(request.request_id) <= 64:
+        raise invalid("request_id is missing or longer than 64 characters: generate it once and reuse it for retries")
+    # The prefix keeps these ids apart from the request ids of other calls, whose stored results are not node ids.
+    return f"{type(request).__name__}/{request.request_id}"

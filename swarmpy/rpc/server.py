@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import inspect
 from collections.abc import AsyncIterator, Callable
@@ -161,3 +162,15 @@ def truncate_message(message: str) -> str:
     """Make a message fit in a status. An oversized or invalid one would reach the client as a different error."""
     data = message.encode(errors="backslashreplace")  # it may quote a file name that is not UTF-8
     return data[:MAX_DETAILS_BYTES].decode(errors="ignore") + (" ..." if len(data) > MAX_DETAILS_BYTES else "")
+
+
+async def relay_requests(requests: AsyncIterator[bytes], call: Any) -> None:
+    """Forward the request stream and close it, then wait until cancelled.
+
+    This must not return, because the responses and the final status are still being relayed.
+    """
+    with contextlib.suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended; its responses say why
+        async for request in requests:
+            await call.write(request)
+        await call.done_writing()
+    await asyncio.Event().wait()
