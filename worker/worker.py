@@ -74,7 +74,7 @@ class Worker:
         self._rng = random.Random()
         self._api = HandlerTable()
         mesh = MeshController(node_env, node_key(node_env.state_dir), clock)
-        self._membership = Membership(node_env, clock, self._rng, os.urandom, self._make_member, mesh)
+        self._membership = Membership(node_env, clock, os.urandom, self._make_member, mesh)
         self._runtime = TaskRuntime(node_env, clock, self._rng, lambda: self._membership.identity, self._channel, mesh)
 
     async def run(self) -> None:

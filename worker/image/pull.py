@@ -95,7 +95,7 @@ class Puller:
         """
         async with with_lease(self._client, f"swarmpy-pull-{job.name}", self._clock) as (lease, client):
             job.report(PullStage.RESOLVING)
-            documents = await self._fetch_documents(job, client, lease)
+            documents = await self._fetch_documents(job, client)
             await self._pull_layers(job, client, lease, documents)
             chains = chain_ids(documents.config.diff_ids)
             labels = snapshot_labels(self._driver, chains[-1] if chains else "")
@@ -156,7 +156,7 @@ class Puller:
         if await self._local.find_record(exact) is None:
             await self._client.images.put(ImageRecord(exact, old.target, old.labels))
 
-    async def _fetch_documents(self, job: PullJob, client: ContainerdConnection, lease: str) -> ImageManifestAndConfig:
+    async def _fetch_documents(self, job: PullJob, client: ContainerdConnection) -> ImageManifestAndConfig:
         """Fetch and store the index, manifest and config with their garbage collection labels. Return them parsed."""
         source = job.source
         target, raw = await source.registry.manifest(source.name)

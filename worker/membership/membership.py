@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 
 import msgspec
@@ -67,7 +66,6 @@ class Membership:
         self,
         node_env: NodeEnvironment,
         clock: Clock,
-        rng: random.Random,
         random_bytes: RandomBytes,
         make_member: MakeMember,
         mesh: MeshController,
@@ -80,7 +78,6 @@ class Membership:
         """
         self._node_env = node_env
         self._clock = clock
-        self._rng = rng
         self._random_bytes = random_bytes
         self._make_member = make_member
         self._mesh = mesh

@@ -22,13 +22,13 @@ _PER_CONTAINER_ENTRIES: Final = frozenset({"console", "fd", "mqueue", "ptmx", "p
 _ALL_ACCESS: Final = "rwm"
 
 
-def detect_features(arch: str, *, proc: Path = Path("/proc"), sys: Path = Path("/sys")) -> NodeContainerFeatures:
+def detect_features(arch: str, *, sys: Path = Path("/sys")) -> NodeContainerFeatures:
     """Detect this machine's container features.
 
     Args:
         arch: as in `uname -m`, but `arm64` for aarch64.
     """
-    status = (proc / "self/status").read_text()
+    status = Path("/proc/self/status").read_text()
     bounding = re.search(r"^CapBnd:\s*([0-9a-f]+)$", status, re.MULTILINE)
     cgroup = sys / "fs/cgroup"
     unified = (cgroup / "cgroup.controllers").exists()

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import random
 from collections.abc import AsyncIterator, Coroutine
 from pathlib import Path
 from typing import Any, cast
@@ -92,7 +91,7 @@ def node(
     place = NodeEnvironment(tmp_path, addr, addr, "m9", "boot")
     sent = cast("CertificateRequestSubprocess", certificates or FakeCertificates(role))
     clock = clock or SystemClock()
-    return Membership(place, clock, random.Random(1), os.urandom, no_member, MeshController(place, "key", clock), sent)
+    return Membership(place, clock, os.urandom, no_member, MeshController(place, "key", clock), sent)
 
 
 async def join(membership: Membership, manager: str = MANAGER, **addresses: str) -> Identity:
