@@ -67,7 +67,7 @@ def rename_conflicts(
     spec: ServiceSpec,
     before: Service | None,
     others: Iterable[Service],
-    empty_directories: Collection[str] = (),
+    empty_directories: Collection[str],
 ) -> Iterator[Problem]:
     """Yield why a spec looks like a rename that endangers data. `view` must include rows hidden from the caller.
 

@@ -73,7 +73,7 @@ def _sub_paths_of_others(view: StoreView, stack: str, restored: ServiceSpec) -> 
 
 
 def with_routes_taken_back(
-    view: StoreView, present: ServiceSpec, restored: ServiceSpec, sub_paths: SubPaths | None = None
+    view: StoreView, present: ServiceSpec, restored: ServiceSpec, sub_paths: SubPaths | None
 ) -> ServiceSpec:
     """Return a service's present spec, plus the routes of its stack that a rollback to `restored` would take.
 

@@ -162,7 +162,7 @@ def _packed(path: Path, diff_id: str, content_digest: str) -> PackedLayer:
 
 
 def _archive_digests(
-    source: IO[bytes], packing: Packing, *copies: Callable[[bytes], object], diff_id: str = ""
+    source: IO[bytes], packing: Packing, *copies: Callable[[bytes], object], diff_id: str
 ) -> tuple[str, str]:
     """Return the diff ID and the content digest of an uncompressed archive.
 

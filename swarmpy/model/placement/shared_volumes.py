@@ -109,7 +109,7 @@ def holds_data(mount: Mount) -> bool:
     return not is_system and not is_in_disposable(f"{normalize_path(mount.target)}/")
 
 
-def common_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
+def common_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, Mount]:
     """Return, by source, the local mounts whose data several replicas write to and expect to see alike."""
     return {} if not (mounts := _replica_mounts(spec, directories)) or asks_to_spread(spec) else mounts
 

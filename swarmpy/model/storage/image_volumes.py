@@ -192,7 +192,7 @@ def for_one_replica(task: TaskSpec, slot: int) -> TaskSpec:
     return _with_mounts(task, tuple(mounts.values()))
 
 
-def image_volume_name(spec: ServiceSpec, path: str, service_id: str = "") -> str:
+def image_volume_name(spec: ServiceSpec, path: str, service_id: str) -> str:
     """Return the name of the first replica's image volume at a path."""
     return volume_name(spec.labels.get(STACK_LABEL, service_id), spec.name, path)
 

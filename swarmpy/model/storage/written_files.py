@@ -86,11 +86,6 @@ def classify(path: str, mode: int = stat.S_IFREG, size_bytes: int = 0, *, is_sql
     )
 
 
-def is_data(kind: FileKind, *, is_from_start: bool) -> bool:
-    """Return whether a file is one that a new start would not create again."""
-    return kind is FileKind.DATABASE or (kind is FileKind.OTHER and not is_from_start)
-
-
 def _has_database_name(name: str) -> bool:
     database = next((name.removesuffix(suffix) for suffix in JOURNAL_SUFFIXES if name.endswith(suffix)), name)
     return name in DATABASE_MARKERS or (database.endswith(DATABASE_SUFFIXES) and name != THUMBNAIL_CACHE)

@@ -18,7 +18,7 @@ from swarmpy.model.storage.image_volumes import uncovering_paths
 from swarmpy.model.storage.mounts import is_host_setting, normalize_path
 
 
-def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool = False) -> ServiceSpec:
+def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool) -> ServiceSpec:
     """Return the spec with the safe value of each omitted setting.
 
     Args:
@@ -45,7 +45,7 @@ def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool = False) -> Servi
     return replace(spec, update=update, rollback=rollback)
 
 
-def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec, *, has_clients: bool = False) -> UpdateConfig:
+def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec, *, has_clients: bool) -> UpdateConfig:
     """Return the safe settings for the update from `previous` to `spec`."""
     update = with_safe_defaults(spec, has_clients=has_clients).update
     if previous is not None and has_new_image_for_data(previous, spec) and _has_default_for_data(spec):
