@@ -41,6 +41,7 @@ class HostFacts(msgspec.Struct, frozen=True):
         local_subnets: the IPv4 subnets that it is directly connected to.
         supports_wireguard: its kernel has WireGuard, or the TUN devices that wireguard-go needs.
         probes: `open`, `closed` or `blocked` for each of that peer's ports.
+        state_dir: the state directory that the options of its swarmpyd name, if any.
         has_identity: it has joined a swarm, whether or not swarmpyd is running.
         node_state: Docker's `LocalNodeState`, or `stopped`; empty unless it `is_installed`.
         installed_version: the release of its swarmpyd; empty unless it `is_installed`.
@@ -74,6 +75,7 @@ class HostFacts(msgspec.Struct, frozen=True):
     probes: str = ""
     is_installed: bool = False
     has_archive: bool = False
+    state_dir: str = ""
     has_identity: bool = False
     node_id: str = ""
     node_role: str = ""
@@ -316,7 +318,12 @@ def _wireguard_problems(facts: HostFacts, port: int, port_fix: str) -> Iterator[
 
 
 def unknown_membership(facts: HostFacts) -> str:
-    """Return a problem if the host is in a swarm, but cannot report which one."""
+    """Return a problem if the host may be in a swarm, but cannot report which one."""
+    if facts.state_dir.rstrip("/") not in ("", "/var/lib/swarmpy"):
+        return (
+            f"its node's state directory is {facts.state_dir}, but the installer uses only /var/lib/swarmpy: mount it "
+            "there, and remove the setting from /etc/default/swarmpyd"
+        )
     if facts.node_state == "locked":
         return "it is a locked manager: run `swarmpy swarm unlock` there"
     if facts.has_identity and not facts.node_id:

@@ -116,6 +116,7 @@ facts() {
     echo "udp_ports=$(listening_ports -u)"
     if has_wireguard_module || [ -c /dev/net/tun ]; then echo "supports_wireguard=true"; fi
     echo "probes=$(for port; do probe "$peer" "$port"; done | cut -d= -f2 | tr '\n' ' ')"
+    sed -En "s/^[^#]*(--state-dir[= ]+|SWARMPY_STATE_DIR=)[\"']?([^\"' ]+).*/state_dir=\2/p" "$options" 2>/dev/null || true
     if [ -e "$state/worker/identity.msgpack" ]; then echo "has_identity=true"; fi
     if [ -L "$top/current" ]; then echo "has_archive=true"; fi
     if [ -x /usr/local/bin/swarmpyd ]; then
@@ -187,11 +188,16 @@ select_restic() {
     if printf '%s\n' "$min_restic" "$(offered_version restic)" | sort -CV; then with_restic=true; fi
 }
 
-# Add crun to the packages to install, if apt has it. Without it, the node uses runc.
+# Add crun to the packages to install, if apt can download it. Without it, the node uses runc.
 select_crun() {
     if has crun || ! has apt-get; then return; fi
     update_package_lists
-    if [ -n "$(offered_version crun)" ]; then with_crun=true; fi
+    [ -n "$(offered_version crun)" ] || return 0
+    # The lists of a host without a network may still name the package.
+    if apt-get -qq -o DPkg::Lock::Timeout=300 install -y --download-only --no-install-recommends crun >/dev/null 2>&1
+    then
+        with_crun=true
+    fi
 }
 
 # unpack NAME SHA256: turn the uploaded archive into the release NAME, which is complete whenever it exists.

@@ -82,6 +82,32 @@ def test_restic_is_installed_only_if_its_package_is_new_enough(run, offered, is_
     assert ("restic" in run(host, "select_restic; missing_packages").split()) == is_added
 
 
+@pytest.mark.parametrize(("apt_get", "is_added"), [("true", True), ("exit 100", False)])
+def test_crun_is_installed_only_if_apt_can_download_it(run, tmp_path, apt_get, is_added):
+    write_script(tmp_path / "apt-get", apt_get)
+    host = {"apt-get": None, "apt-cache": "  Candidate: 1.21-1"}
+    assert ("crun" in run(host, "select_crun; missing_packages").split()) == is_added
+
+
+@pytest.mark.parametrize(
+    ("options", "is_refused"),
+    [
+        ('SWARMPYD_OPTIONS="--addr 10.0.0.5"', False),
+        ('SWARMPYD_OPTIONS="--state-dir /var/lib/swarmpy/ --addr 10.0.0.5"', False),
+        ('# SWARMPYD_OPTIONS="--state-dir /srv/node"', False),
+        ('SWARMPYD_OPTIONS="--addr 10.0.0.5 --state-dir /srv/node"', True),
+        ("SWARMPYD_OPTIONS='--state-dir=/srv/node'", True),
+        ('SWARMPY_STATE_DIR="/srv/node"', True),
+    ],
+)
+def test_a_node_with_another_state_directory_is_refused(run, tmp_path, options, is_refused):
+    (tmp_path / "options").write_text(f"{options}\n")
+    stubs = dict.fromkeys(("firewall-cmd", "nft", "ip", "getent"), "")
+    lines = run(stubs, f"swarmpy() {{ :; }}; options={tmp_path}/options;", "facts", "127.0.0.1").splitlines()
+    facts = checks.parse_facts(dict(line.split("=", 1) for line in lines))
+    assert ("/srv/node" in checks.unknown_membership(facts)) == is_refused
+
+
 @pytest.mark.parametrize(
     ("iptables", "is_refused"),
     [
