@@ -62,6 +62,8 @@ class DataObserver(TaskObserver):
         self._follow_transfers()
         if process.volumes:
             self._log(f"{process.version.name}.{process.slot} starts on {process.node}")
+            if self._predates_hostnames(process):
+                self._default_hostnames[process.hostname] = process.version.name
         for volume in (one for one in process.volumes if not is_staging(one)):
             if not self.lineage.is_newest(process.node, volume):
                 self._check_start_without_data(process, volume)
@@ -76,15 +78,17 @@ class DataObserver(TaskObserver):
         processes = (process for worker in self.cluster.workers.values() for process in worker.processes.values())
         return [process for process in processes if process.status.state is TaskState.RUNNING]
 
+    def _predates_hostnames(self, process: Process) -> bool:
+        is_early = get_cluster(self.cluster.store.view()).awaits_protections
+        return is_early or process.id in self._model.placed_without_hostnames
+
     def _check_hostname(self, process: Process, volume: str) -> None:
         """An imported archive has only files, and does not say who wrote them."""
         write = self.lineage.on_disk(process.node, volume)
         service = process.version.name
         own = self._last_hostnames.get((service, volume))
         self._last_hostnames[service, volume] = process.hostname
-        is_early = get_cluster(self.cluster.store.view()).awaits_protections
-        if is_early or process.id in self._model.placed_without_hostnames:
-            self._default_hostnames[process.hostname] = service
+        if self._predates_hostnames(process):
             self._readers[write] = process.hostname  # the rules adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
