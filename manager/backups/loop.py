@@ -23,7 +23,7 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.policy.restore_points import pinned_backups
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
@@ -223,11 +223,12 @@ class BackupRunner:
             return {}
         repositories = await self._histories.stamped([status.id for status in statuses], repositories)
         if (claim := job.covered[0].claim) is not None:
-            hostname = claimed_hostname(self._store.view(), claim)
             pinned = list(pinned_backups(self._store.view(), job.ids))
             for status, repository in zip(statuses, repositories, strict=True):
                 pinned += await self._held_backups(covered[status.id], repository)
             sources = [covered[status.id].on_node(status) for status in statuses]
+            view = self._store.view()  # another task may have written the volume since the job was planned
+            hostname = claimed_hostname(view, view.get(VOLUME_CLAIMS, claim.id) or claim)
             saved = await self._calls.save_volumes(
                 job.node_id, repositories, policy, job.task_id, hostname, pinned, sources
             )
