@@ -96,6 +96,8 @@ class DataObserver(TaskObserver):
         is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
         # Before the rules began, another service has not taken over this one's name, any more than a sharer would.
         is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
+        # Nor was such a name stored with the data, so a restored swarm cannot know it.
+        is_known |= author in self._default_hostnames and self.lineage.newest[volume].is_forgotten
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
         elif not is_known and len(beside) == 1 and write not in self._model.archives.values():
