@@ -227,9 +227,10 @@ class DataOperations(Actor):
 
     def _has_data(self, volume: str) -> bool:
         lineage = self.model.lineage
+        kept = {name: lineage.newest[name] for name in self.model.kept_with(volume)}
         return all(
-            lineage.is_in_place(one) and not (lineage.newest[one].is_given_up or lineage.newest[one].is_forgotten)
-            for one in self.model.kept_with(volume)
+            lineage.is_in_place(name) and not (newest.is_given_up or newest.is_forgotten or newest.is_rolled_back)
+            for name, newest in kept.items()
         )
 
     def _is_target_read_only(self) -> bool:

@@ -44,6 +44,7 @@ class DataObserver(TaskObserver):
         self._readers: dict[int, str] = {}  # by write: the last hostname to use it before the rules began
         self._last_hostnames: dict[tuple[str, str], str] = {}  # by service and volume
         self._default_hostnames: dict[str, str] = {}  # the service of each hostname from before the rules began
+        self._unsaved_hostnames: set[str] = set()  # the default hostnames of tasks that started during a backup
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
@@ -64,11 +65,14 @@ class DataObserver(TaskObserver):
             self._log(f"{process.version.name}.{process.slot} starts on {process.node}")
             if self._predates_hostnames(process):
                 self._default_hostnames[process.hostname] = process.version.name
+                if self.cluster.backup_store.running:
+                    self._unsaved_hostnames.add(process.hostname)
         for volume in (one for one in process.volumes if not is_staging(one)):
             if not self.lineage.is_newest(process.node, volume):
                 self._check_start_without_data(process, volume)
             else:
                 self._check_hostname(process, volume)
+            self._last_hostnames[process.version.name, volume] = process.hostname
             self.lineage.continue_from(process.node, volume)
             self._model.data_nodes[volume] = process.node
             contents = self.cluster.disks.contents[process.node, volume]
@@ -87,7 +91,6 @@ class DataObserver(TaskObserver):
         write = self.lineage.on_disk(process.node, volume)
         service = process.version.name
         own = self._last_hostnames.get((service, volume))
-        self._last_hostnames[service, volume] = process.hostname
         if self._predates_hostnames(process):
             self._readers[write] = process.hostname  # the rules adopt the name that a replica has then
             return
@@ -98,6 +101,8 @@ class DataObserver(TaskObserver):
         is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
         # Nor was such a name stored with the data, so a restored swarm cannot know it.
         is_known |= author in self._default_hostnames and self.lineage.newest[volume].is_forgotten
+        # A backup has the name from when it began, which was that of an earlier task.
+        is_known |= author in self._unsaved_hostnames and self._default_hostnames.get(process.hostname) == service
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
         elif not is_known and len(beside) == 1 and write not in self._model.archives.values():

@@ -108,6 +108,7 @@ class Faults(Actor):
             is_recent = newest.since <= taken_at and newest.observed_at <= taken_at + UNNOTICED_ROLLBACK_S
             if name in disk and newest.node == node and is_recent:
                 newest.tolerated_writes.add(last_write(disk[name][1]))
+            newest.is_rolled_back |= name in disk and newest.node == node and newest.since > taken_at
         lineage.erase(node, worker.volumes)
         for name, (record, contents) in disk.items():
             worker.volumes[name], self.cluster.disks.contents[node, name] = record, list(contents)

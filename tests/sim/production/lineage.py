@@ -36,6 +36,7 @@ class NewestData:
     is_given_up: a command allows the next task to start without it.
     tolerated_writes: the last writes of disk snapshots that are so recent that the manual lets a task start on them.
     is_forgotten: the swarm was restored to a time when it may have been on another node.
+    is_rolled_back: its disk has returned to before a task's start. A node notices that even if the task wrote nothing.
     is_destroyed: a fault or a command has deleted its last copy.
     """
 
@@ -46,6 +47,7 @@ class NewestData:
     is_given_up: bool = False
     is_destroyed: bool = False
     is_forgotten: bool = False
+    is_rolled_back: bool = False
     tolerated_writes: set[int] = field(default_factory=set)
 
 
