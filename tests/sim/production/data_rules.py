@@ -91,16 +91,16 @@ class DataObserver(TaskObserver):
         write = self.lineage.on_disk(process.node, volume)
         service = process.version.name
         own = self._last_hostnames.get((service, volume))
-        if self._predates_hostnames(process):
+        author, newest = self._authors.get(write, process.hostname), self.lineage.newest.get(volume)
+        # A default hostname is stored only in its task, so a swarm that was restored to an earlier time cannot know it.
+        is_forgotten = author in self._default_hostnames and newest is not None and newest.is_forgotten
+        if is_forgotten or self._predates_hostnames(process):
             self._readers[write] = process.hostname  # the rules adopt the name that a replica has then
             return
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
-        author = self._authors.get(write, process.hostname)
         is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
         # Before the rules began, another service has not taken over this one's name, any more than a sharer would.
         is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
-        # Nor was such a name stored with the data, so a restored swarm cannot know it.
-        is_known |= author in self._default_hostnames and self.lineage.newest[volume].is_forgotten
         # A backup has the name from when it began, which was that of an earlier task.
         is_known |= author in self._unsaved_hostnames and self._default_hostnames.get(process.hostname) == service
         if sum(other.hostname == process.hostname for other in beside) > 1:
