@@ -89,7 +89,7 @@ class Comparison:
         with new_site(self.output / "compose") as site:
             async with running_compose(site) as engine:
                 _write_launchers(engine)
-                await Runner(engine, self._compose, ()).run(projects, self.events)
+                await Runner(engine, self._compose).run(projects, self.events)
                 references.save(projects, self._compose)
                 if self.keep and "compose" in self.sides:
                     await _keep_running(engine, signal.SIGUSR2)
@@ -98,7 +98,7 @@ class Comparison:
         with new_site(self.output / "swarmpy") as site:
             async with running_swarmpy(site, self.sources, workers=2) as engine:
                 _write_launchers(engine)
-                await Runner(engine, self._swarmpy, INTENDED_DIFFERENCES).run(self.projects, self.events)
+                await Runner(engine, self._swarmpy).run(self.projects, self.events)
                 if self.keep:
                     await _keep_running(engine, signal.SIGUSR1)
 

@@ -12,7 +12,7 @@ from scripts.apps.deployment import Checks, Deployment
 from scripts.apps.engines import Container, Engine
 from scripts.apps.events import FIRST_DEPLOY, START_OVER, Event
 from scripts.apps.projects import Project
-from scripts.apps.verdict import COMMAND, REPORTED, SERVES, Difference, Results, needs_issue
+from scripts.apps.verdict import COMMAND, SERVES, Results
 from scripts.bench.dockers import DockerError
 from scripts.trial.deployment import CommandError
 
@@ -20,19 +20,14 @@ _MAX_COMMANDS: Final = 6
 _POLL_INTERVAL_S: Final = 3.0
 _SETTLE_TIMEOUT_S: Final = 90.0
 _FIRST_START_TIMEOUT_S: Final = 120.0
-_ISSUE_POLLS: Final = 5
 _FAILURES: Final = (CommandError, DockerError, TimeoutError)
 
 
 class Runner:
-    """Takes projects through events. It fills `results` as it goes, so that an interrupted run still has a report.
+    """Takes projects through events. It fills `results` as it goes, so that an interrupted run still has a report."""
 
-    Args:
-        differences: the intended differences that apply to this engine.
-    """
-
-    def __init__(self, engine: Engine, results: Results, differences: Sequence[Difference]) -> None:
-        self._engine, self._results, self._differences = engine, results, differences
+    def __init__(self, engine: Engine, results: Results) -> None:
+        self._engine, self._results = engine, results
         self._commands = asyncio.Semaphore(_MAX_COMMANDS)
         self._progress_at_s = 0.0
 
@@ -83,8 +78,6 @@ class Runner:
                 checks[COMMAND] = str(error)
         self._progress_at_s = time.monotonic()
         checks |= await self._observe(event, app, before)
-        if needs_issue(self._differences, app.project.name, event.name, checks):
-            checks[REPORTED] = await self._check_issue(app)
         app.shell.note(f"checks: {checks}")
         if checks[COMMAND] or checks[SERVES]:
             with contextlib.suppress(CommandError):  # the transcript has the error
@@ -108,11 +101,3 @@ class Runner:
         for check in event.checks:
             checks |= check(app.project, before, await app.containers())
         return {SERVES: "", **checks}
-
-    async def _check_issue(self, app: Deployment) -> str:
-        for attempt in range(_ISSUE_POLLS):
-            await asyncio.sleep(attempt * _POLL_INTERVAL_S)
-            with contextlib.suppress(CommandError):  # the user port may not be open yet after a reboot
-                if await self._engine.has_issue(app.shell):
-                    return ""
-        return "no issue reports it"

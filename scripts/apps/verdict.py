@@ -10,8 +10,6 @@ from scripts.apps.deployment import Checks
 
 COMMAND: Final = "command"
 SERVES: Final = "serves"
-REPORTED: Final = "reported"
-"""The name of the check that an issue is raised. It runs only where the manual's table of differences promises one."""
 Results = dict[str, dict[str, Checks]]
 """The checks of one side, by project and event."""
 
@@ -21,7 +19,6 @@ class Difference:
     """An intended difference from Compose: a row of the manual's table, which `quote` identifies."""
 
     quote: str
-    raises_issue: bool
     projects: Sequence[str]
     events: Sequence[str]
     checks: Sequence[str]
@@ -31,8 +28,7 @@ class Difference:
 
 
 INTENDED_DIFFERENCES: Final = (
-    Difference("`service restart` gives a container fresh files", True, ["guestbook"], ["restart"], ["data"]),
-    Difference("A deploy follows the tag", False, ["prometheus", "node-red"], ["moved-tag"], ["uptime"]),
+    Difference("A deploy follows the tag", ["prometheus", "node-red"], ["moved-tag"], ["uptime"]),
 )
 """The rows of the table in docs/reference/compose.md that make a check fail."""
 
@@ -43,14 +39,6 @@ class Verdict:
 
     table: str
     failures: Sequence[str]
-
-
-def needs_issue(differences: Sequence[Difference], project: str, event: str, checks: Checks) -> bool:
-    return any(
-        difference.raises_issue and difference.covers(project, event, name)
-        for difference in differences
-        for name in _failed(checks)
-    )
 
 
 def is_valid_reference(checks: Checks | None) -> bool:
@@ -90,16 +78,15 @@ def _compare(
         return " ".join(("?", *_failed(ours))), [f"no result from Compose: {reason}"]
     words, failures = [], []
     for check in _failed(ours):
-        covering = [difference for difference in differences if difference.covers(project, event, check)]
         if theirs.get(check):
             words.append(f"({check})")
-        elif any(not difference.raises_issue or ours.get(REPORTED) == "" for difference in covering):
+        elif any(difference.covers(project, event, check) for difference in differences):
             words.append(f"[{check}]")
         else:
             words.append(check.upper())
-            failures.append(f"{check}: {ours[check]}{', and no issue reports it' if covering else ''}")
+            failures.append(f"{check}: {ours[check]}")
     return " ".join(words) or "ok", failures
 
 
 def _failed(checks: Checks) -> list[str]:
-    return [name for name, problem in checks.items() if problem and name != REPORTED]
+    return [name for name, problem in checks.items() if problem]

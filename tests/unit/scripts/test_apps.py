@@ -19,10 +19,7 @@ from scripts.apps.projects import COMPARED_PROJECTS, DEPLOY_PROJECTS, Project
 from scripts.apps.verdict import INTENDED_DIFFERENCES, Difference, judge
 from scripts.cluster import ROOT
 
-DIFFERENCES = [
-    Difference("its files", True, ["blog"], ["crash"], ["data"]),
-    Difference("its tag", False, ["shop", "blog"], ["crash"], ["uptime"]),
-]
+DIFFERENCES = [Difference("its tag", ["shop", "blog"], ["crash"], ["uptime"])]
 SERVING = {"command": "", "serves": ""}
 
 
@@ -31,10 +28,9 @@ SERVING = {"command": "", "serves": ""}
     [
         ("reboot", {"data": "lost"}, {"data": ""}, "ok", ""),
         ("reboot", {"data": "lost"}, {"data": "lost"}, "(data)", ""),
-        ("reboot", {"data": ""}, {"data": "lost", "reported": ""}, "DATA", "data: lost"),
+        ("reboot", {"data": ""}, {"data": "lost"}, "DATA", "data: lost"),
         ("crash", {}, {"uptime": "restarted"}, "[uptime]", ""),
-        ("crash", {}, {"data": "lost", "reported": ""}, "[data]", ""),
-        ("crash", {}, {"data": "lost", "reported": "no"}, "DATA", "data: lost, and no issue reports it"),
+        ("crash", {}, {"data": "lost"}, "DATA", "data: lost"),
         ("crash", {"data": "lost"}, {"serves": "refused"}, "SERVES", "serves: refused"),
         ("crash", {"serves": "refused"}, {"serves": "refused"}, "? serves", "no result from Compose: refused"),
     ],
@@ -62,8 +58,7 @@ def test_the_manual_names_all_events() -> None:
 def test_intended_differences_are_in_the_manual_and_name_existing_projects() -> None:
     rows = (ROOT / "docs/reference/compose.md").read_text().partition("## Intended differences")[2].splitlines()
     for difference in INTENDED_DIFFERENCES:
-        (row,) = (row for row in rows if difference.quote in row)
-        assert row.endswith("| yes |" if difference.raises_issue else "| no |")
+        assert sum(difference.quote in row for row in rows) == 1
         assert set(difference.projects) <= {project.name for project in COMPARED_PROJECTS}
         assert set(difference.events) <= {event.name for event in EVENTS}
 
