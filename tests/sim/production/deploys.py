@@ -58,7 +58,10 @@ async def follow(cluster: SimulatedCluster, model: Model, deploy: StackDeploy, s
     images = [one.image for one in serving if one.id not in draining or cluster.workers[one.node].has_session]
     unnoticed = [task for task in tasks if task.is_endpoint and not cluster.workers[task.node_id].has_session]
     # A node may be marked down in the instant between the verdict and the client's response.
-    since = max(service.current_verdict.decided_at if service.current_verdict else 0, cluster.clock.now() - TICK_S)
+    verdict = service.current_verdict
+    since = max(verdict.decided_at if verdict else 0, cluster.clock.now() - TICK_S)
+    if verdict and verdict.is_proven and verdict.decided_at > deploy.created_at:
+        since = verdict.decided_at  # the test of the stack's routes may have come between the two
     replaced = [task for task in tasks if task.is_wanted and not task.ready and task.created_at > since]
     accounted = len(images) + len(unnoticed) + len(replaced)
     model.log.append(f"   {cluster.clock.now():.1f} deploy {deploy.number} has succeeded")

@@ -13,6 +13,8 @@ from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.service_spec import ServiceMode, ServiceSpec
 from swarmpy.model.spec.swarm_image import COPIES
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.rollout_progress import STANDBY_S
+from swarmpy.model.workload.rollout_status import RolloutStage
 from tests.sim.production import model as shop
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import MANAGER, NODE_NAMES
@@ -121,6 +123,9 @@ class Ending(Remedies):
             if await self._repair():
                 continue
             await self._check_stall()
+            if self.cluster.service(WEB).release.stage is RolloutStage.STANDBY:
+                await self.cluster.wait(STANDBY_S)  # each jump of the clock would restart this wait
+                continue
             if not await self._apply_best_remedy():
                 self.model.log.append(f"-- {clock.now():.1f} hours pass")
                 clock.skipped_s += LONG_WAIT_S
