@@ -23,11 +23,11 @@ from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.policy.restore_points import pinned_backups
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.manager.volumes.hostnames import claimed_hostname
+from swarmpy.manager.volumes.hostnames import current_hostname
 from swarmpy.model import features
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.model.storage.backup_target import RepositoryAccess
@@ -227,8 +227,7 @@ class BackupRunner:
             for status, repository in zip(statuses, repositories, strict=True):
                 pinned += await self._held_backups(covered[status.id], repository)
             sources = [covered[status.id].on_node(status) for status in statuses]
-            view = self._store.view()  # another task may have written the volume since the job was planned
-            hostname = claimed_hostname(view, view.get(VOLUME_CLAIMS, claim.id) or claim)
+            hostname = current_hostname(self._store.view(), claim)
             saved = await self._calls.save_volumes(
                 job.node_id, repositories, policy, job.task_id, hostname, pinned, sources
             )

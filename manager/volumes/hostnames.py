@@ -18,7 +18,7 @@ import hashlib
 import math
 
 from swarmpy.docker_json.identifiers import default_task_hostname
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
 from swarmpy.manager.volumes.location import implied_claims
@@ -64,6 +64,11 @@ def claimed_hostname(view: StoreView, claim: VolumeClaim) -> str:
             if has_outlived and any(own.id == claim.id for own in implied_claims(view, task)):
                 return effective_hostname(task)
     return claim.hostname or default_task_hostname(claim.task_id)
+
+
+def current_hostname(view: StoreView, claim: VolumeClaim) -> str:
+    """Return the hostname of a claim that was read earlier, and whose volume another task may have written since."""
+    return claimed_hostname(view, view.get(VOLUME_CLAIMS, claim.id) or claim)
 
 
 def _end_time(task: Task) -> float:
