@@ -7,25 +7,26 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.client import ServiceFilter
+from swarmpy.client import ServiceFilter, TaskFilter
 from swarmpy.client.service_wait import ServiceWait
 from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.failure import explain_failure
 from swarmpy.deploy.report import DeployOutcome
 from swarmpy.deploy.rollout.group import report_converged
-from swarmpy.deploy.rollout.status import unserved_ports_problem
+from swarmpy.deploy.rollout.status import format_count, unserved_ports_problem
 from swarmpy.deploy.rollout.watcher import RolloutWatcher
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.deploys.deploy_report import continuation_note, group_changes
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, DeployRun
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy, superseded_message
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import RestartCondition
+from swarmpy.model.states import TaskState
 from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.progress import Progress
+    from swarmpy.client.service_results import ListedService
     from swarmpy.deploy.listener import DeployListener
 
 WATCHER_GRACE_S: Final = 15.0
@@ -182,17 +183,25 @@ class DeployFollower:
         found = {entry.service.name: entry for entry in listed}
         deployed = [found[entry.name] for entry in deploy.services if entry.name in found]
         for entry in deployed:
-            service, status = entry.service, entry.status
-            is_short = status.running < status.desired and service.spec.task.restart.condition is RestartCondition.ANY
-            if is_short and service.name not in changed and not service.spec.mode.kind.is_job:
-                self._listener.warn(
-                    f"Warning: {service.name} is unchanged, but only {status.running} of {status.desired} tasks are "
-                    f"running: see `swarmpy service ps {service.name}`"
-                )
+            await self._warn_if_short(entry)
         services = [row.service for row in deployed]
         unserved = {name for name in self._results if unserved_ports_problem(self._watchers[name].state.rollout())}
         reachable = [service for service in services if service.name not in unserved]
         return DeployOutcome([service for service in services if service.name in changed], reachable, results)
+
+    async def _warn_if_short(self, entry: ListedService) -> None:
+        """Name a service that lacks tasks. It may be unchanged, or have lost them since its version was found good."""
+        service, status = entry.service, entry.status
+        if status.running >= status.desired or service.spec.mode.kind.is_job:
+            return
+        tasks = await self._client.tasks.list(TaskFilter(service_ids=(service.id,)))
+        newest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at)}
+        finished = sum(task.state is TaskState.COMPLETE for task in newest.values())
+        if status.running + finished < status.desired:
+            self._listener.warn(
+                f"Warning: {service.name} runs only {status.running} of {format_count(status.desired, 'task')}: see "
+                f"`swarmpy service ps {service.name}`"
+            )
 
     async def _explained(self, error: SwarmError) -> SwarmError:
         """Return `error`, extended with the outcome of the deploy."""

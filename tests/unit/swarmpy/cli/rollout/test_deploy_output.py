@@ -156,6 +156,27 @@ def test_an_unused_port_of_a_good_version_is_a_warning(deploy):
     assert done.err.startswith("Warning: service s_web serves none of its ports")
 
 
+@pytest.mark.parametrize("name", ["s_web", "s_db"], ids=["changed", "unchanged"])
+def test_a_service_that_loses_its_task_after_a_good_verdict_is_named(deploy, cluster, monkeypatch, name):
+    def lose_task(*_):
+        service = cluster.find(cluster.services, name, "service")
+        (task,) = (task for task in cluster.tasks.values() if task.service_id == service.id and task.is_wanted)
+        cluster.stop_task(task, "its node is down")
+
+    deploy(1)
+    monkeypatch.setattr("swarmpy.deploy.follower.report_converged", lose_task)
+    assert f"Warning: {name} runs only 0 of 1 task: see `swarmpy service ps {name}`" in deploy(2).err.splitlines()
+
+
+def test_a_service_that_has_run_once_is_not_named(deploy, cluster):
+    deploy(1)
+    db = cluster.find(cluster.services, "s_db", "service")
+    (task,) = (task for task in cluster.tasks.values() if task.service_id == db.id)
+    cluster.stop_task(task, "", state=TaskState.COMPLETE)
+    done = deploy(2)
+    assert (done.status, done.err) == (0, "")
+
+
 def test_a_crash_while_other_services_are_awaited_is_noticed(deploy, manager, cluster):
     def crash_web(cluster, db):
         fails(cluster, cluster.find(cluster.services, "s_web", "service"))
