@@ -37,8 +37,9 @@ class FakeDns:
             name = f"_acme-challenge.{request.name.removeprefix('*.')}"
             return name if request.access.spec.contains(name) else ""
         if action is DnsAction.WAIT:
-            await self.clock.sleep(min(request.timeout_s, max(0, self.values.get(key, 0) - self.clock.monotonic())))
-            if not self.shows(*key):
+            remaining_s = max(0, self.values.get(key, 0) - self.clock.monotonic())
+            await self.clock.sleep(min(request.timeout_s, remaining_s))
+            if key not in self.values or remaining_s > request.timeout_s:  # by rounding, a sleep can end too early
                 raise IssuanceError("the record is not on ns1", "wait", is_transient=True)
         elif self.is_down:
             raise IssuanceError("cannot reach the provider", "check that it is up", is_transient=True)
