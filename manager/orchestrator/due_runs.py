@@ -131,14 +131,16 @@ def _is_stuck(task: Task, *, outdated: bool) -> bool:
 
     A task is stuck if it is waiting to be retried. If the job has changed since the task was created (`outdated`), a
     running retry and a task that cannot start also count. A task that waits for a missing or broken program on its node
-    is stuck only if it is outdated.
+    is stuck only if it is outdated. A task that its node was told to start counts as running unless the node reports a
+    problem, since the report of its start may be late.
     """
     is_retry = task.restarts > 0
     if task.has_program_fault:
         return outdated
     if task.state.is_stopped:
         return True
-    if task.state >= TaskState.STARTING:
+    is_told_to_start = task.state >= TaskState.ASSIGNED and task.desired_state is TaskState.RUNNING
+    if task.state >= TaskState.STARTING or (is_told_to_start and not task.not_ready_reason):
         return is_retry and outdated
     return is_retry or (outdated and bool(task.pending_reason or task.not_ready_reason))
 

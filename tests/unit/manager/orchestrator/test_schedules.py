@@ -77,6 +77,7 @@ def test_concurrency_policy_applies_to_an_active_run(concurrency: ConcurrencyPol
 
 RUNNING = {"state": TaskState.RUNNING}
 WAITING_RETRY = {"state": TaskState.READY, "desired_state": TaskState.READY, "restarts": 3}
+ORDERED_RETRY = {"state": TaskState.PREPARING, "restarts": 1}
 UNPLACED = {"state": TaskState.PENDING, "pending_reason": "no suitable node"}
 
 
@@ -91,6 +92,10 @@ UNPLACED = {"state": TaskState.PENDING, "pending_reason": "no suitable node"}
         ([RUNNING | {"restarts": 1}], 1, False),
         ([RUNNING | {"restarts": 1}], 2, True),
         ([RUNNING], 2, False),
+        ([ORDERED_RETRY], 1, False),
+        ([ORDERED_RETRY], 2, True),
+        ([ORDERED_RETRY | {"not_ready_reason": "cannot pull the image"}], 1, True),
+        ([UNPLACED | {"restarts": 1}], 1, True),
         ([UNPLACED], 1, False),
         ([UNPLACED], 2, True),
         ([{"state": TaskState.PREPARING}], 2, False),
