@@ -14,6 +14,7 @@ from swarmpy.model.alerts.issues import Severity
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Availability, Defaults, UpdateState
 from swarmpy.model.workload.rollout_progress import is_rolling_out
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import health_services as services
 from tests.sim.production.actor import Actor, operation
@@ -231,7 +232,8 @@ class FailingChecks(Actor):
     def _is_ready(self, name: str) -> bool:
         service, live = self.cluster.service(name), self._observer.live(name)
         replicas = len(self.cluster.workers) if service.spec.mode.kind.is_global else service.desired_replicas
-        return len(live) == len(self._traffic(name)) == replicas and all(task.status.ready for task in live)
+        are_healthy = all(task.status.ready and task.status.reason != Reason.CHECK_PROGRAM_MISSING for task in live)
+        return len(live) == len(self._traffic(name)) == replicas and are_healthy
 
     async def _pass(self, seconds: float) -> None:
         await self._wait_until(lambda: False, seconds)
