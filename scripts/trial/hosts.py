@@ -24,8 +24,10 @@ _VISITORS: Final = 100
 _STORAGE: Final = 101
 """The number of the machine that stores the backups."""
 # Each boot has its own mount namespace, so the host's mounts disappear with its processes, and its own boot id.
+# A clone's records name paths on the original's disk. As on a real clone, those must lead to its own copy.
 BOOT: Final = """
 mount --bind "$TRIAL_ROOT/$SWARMPY_HOSTNAME.boot-id" /proc/sys/kernel/random/boot_id
+[ -z "${TRIAL_COPIED_DISK:-}" ] || mount --bind "$TRIAL_OWN_DISK" "$TRIAL_COPIED_DISK"
 exec "$@"
 """
 
@@ -68,7 +70,7 @@ class Hosts(Cluster):
         node = self.new_node()
         try:
             if clone_of is not None:
-                self.disk(node).restore(await self.snapshot(clone_of))
+                await self._copy_disk(clone_of, node)
             await self.power_on(node)
             yield node
         finally:
@@ -104,7 +106,7 @@ class Hosts(Cluster):
     async def boot_clone(self, node: Node) -> Node:
         """Boot a copy of a host's disk on a new host."""
         clone = self.new_node()
-        self.disk(clone).restore(await self.snapshot(node))
+        await self._copy_disk(node, clone)
         await self.power_on(clone)
         return clone
 
@@ -168,6 +170,10 @@ class Hosts(Cluster):
         await self.power_off(node)
         for name in names:
             await asyncio.to_thread(shutil.rmtree, node.state_dir / "volumes" / name)
+
+    async def _copy_disk(self, original: Node, clone: Node) -> None:
+        self.disk(clone).restore(await self.snapshot(original))
+        clone.environ |= {"TRIAL_COPIED_DISK": str(original.state_dir), "TRIAL_OWN_DISK": str(clone.state_dir)}
 
     def _cut_power(self, node: Node) -> None:
         disk = self.disk(node)
