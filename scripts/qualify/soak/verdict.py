@@ -35,6 +35,7 @@ The supervisor starts a process again, the worker reconnects, a task is restarte
 _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_FAILED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.BACKUP_UNVERIFIED: FIRST_RETRY_S[BackupWork.BACKUP],
+    Condition.BACKUP_SHRUNK: BACKUP_PERIOD_S,  # a backup may catch a former primary while pg_rewind replaces its WAL
     Condition.CONTROL_LOOP_FAILED: control_loops.RECOVERY_S,
     Condition.BACKGROUND_WORK_FAILED: STABLE_S,  # a process that is killed again and again has crashed
 }

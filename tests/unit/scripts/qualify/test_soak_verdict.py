@@ -23,6 +23,7 @@ BY_NAME = {action.name: action for action in ACTIONS}
         ("of_a_newer_manager", 154, ()),
         (Condition.BACKUP_FAILED, 454, ()),
         (Condition.CONTROL_LOOP_FAILED, 514, ()),
+        (Condition.BACKUP_SHRUNK, 334, ()),
         (Condition.BACKUP_UNVERIFIED, 454, ("backup", "verify")),
         (Condition.REPEATED_CRASHES, 154, ("service", "update", "--force", "--detach", "db")),
     ],
