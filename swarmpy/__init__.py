@@ -4,4 +4,4 @@ This package holds the types that managers and workers share (model, errors, wir
 command line, stack files, supervisor). It imports neither `manager` nor `worker`.
 """
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"

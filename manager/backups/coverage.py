@@ -11,10 +11,8 @@ from msgspec import structs
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
-from swarmpy.model import features
-from swarmpy.model.cluster.node import runs_last_release
 from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.service_spec import Mount
@@ -92,7 +90,7 @@ def coverage(view: StoreView) -> dict[str, BackupSubject]:
     ):
         for volume in _covered_volumes(view, service):
             by_volume.setdefault(volume.id, []).append(volume)
-    candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(view, subjects)]
+    candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(subjects)]
     volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(candidates))
     covered = {volume.id: volume for volume in volumes}
     for target in all_targets(view):
@@ -138,7 +136,7 @@ def _barred_if_foreign(view: StoreView, covered: BackupSubject) -> BackupSubject
     return replace(covered, id=barred_status_id(status.volume, service.stack), problem=problem)
 
 
-def _by_copy(view: StoreView, subjects: Sequence[BackupSubject]) -> Iterator[list[BackupSubject]]:
+def _by_copy(subjects: Sequence[BackupSubject]) -> Iterator[list[BackupSubject]]:
     """Group the candidates for one name by node, and give each node's copy a name of its own if there are several."""
     claims = {subject.claim.node_id: subject.claim for subject in subjects if subject.claim}
     is_global = any(subject.claim and not subject.claim.slot for subject in subjects)
@@ -149,13 +147,7 @@ def _by_copy(view: StoreView, subjects: Sequence[BackupSubject]) -> Iterator[lis
     for node_id, claim in claims.items():
         name = copy_backup_name(subjects[0].name, claim.node_name if namesakes[claim.node_name] == 1 else node_id)
         here = [subject for subject in subjects if subject.claim and subject.claim.node_id == node_id]
-        problem = f"several nodes have their own data under this name ({', '.join(sorted(namesakes))})"
-        if cluster_level(view) < features.BACKUP_SCOPE:  # COMPAT(0.10.0)
-            problem += ": finish the upgrade with `swarmpy swarm upgrade --finalize`, after which each is saved"
-            yield [replace(subject, problem=subject.problem or problem) for subject in subjects]
-            return
-        problem = f"{problem}: upgrade node {claim.node_name}" if runs_last_release(view.get(NODES, node_id)) else ""
-        yield [replace(s, id=name, name=name, is_copy=True, problem=s.problem or problem) for s in here]
+        yield [replace(subject, id=name, name=name, is_copy=True) for subject in here]
 
 
 def _one_for_each_volume(candidates: Collection[Sequence[BackupSubject]]) -> Iterator[BackupSubject]:

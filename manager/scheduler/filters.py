@@ -12,7 +12,6 @@ from swarmpy.manager.policy import pending_reasons
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
 from swarmpy.model.cluster.constraints import SERVICE, Constraint, matches, parse, spread_key
-from swarmpy.model.cluster.node import runs_last_release
 from swarmpy.model.placement.required_capabilities import (
     blocking_faults,
     explain_missing_capabilities,
@@ -36,7 +35,6 @@ class NodeRequirements:
     `spread_over` lists the labels over whose values tasks are spread. `neighbours` holds the service
     affinity and anti-affinity constraints. `is_start_first` means that old tasks stop only after these are ready.
     `failing_nodes` are the nodes on which this version has failed to start, while it is being judged.
-    `is_confined` means that the swarm is a drill.
     """
 
     version: ServiceVersion
@@ -47,7 +45,6 @@ class NodeRequirements:
     neighbours: tuple[Constraint, ...] = ()
     is_start_first: bool = False
     failing_nodes: frozenset[str] = frozenset()
-    is_confined: bool = False
 
     @classmethod
     def from_version(
@@ -127,8 +124,6 @@ def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
     """Check that the node's swarmpy is recent enough, and that the other programs which the task needs work."""
     if info.node.description.is_outdated:
         return _OUTDATED
-    if requirements.is_confined and runs_last_release(info.node):
-        return _OUTDATED  # COMPAT(0.10.0): a node of 0.8.0 would not confine the task
     faults = info.node.description.program_faults
     if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):
         return None

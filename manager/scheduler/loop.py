@@ -527,8 +527,7 @@ class Scheduler:
     def _build_requirements(self, version: ServiceVersion) -> NodeRequirements:
         needs = required_capabilities_by_network(self._store.view())
         requirements = NodeRequirements.from_version(version, needs, is_start_first=self._is_start_first(version))
-        is_confined = drill.is_drill(self._store.view())
-        return replace(requirements, failing_nodes=self._failing_nodes(version), is_confined=is_confined)
+        return replace(requirements, failing_nodes=self._failing_nodes(version))
 
     def _failing_nodes(self, version: ServiceVersion) -> frozenset[str]:
         """Return the nodes on which a service's current version has failed to start, until the version is good."""

@@ -26,7 +26,7 @@ from swarmpy.manager.volumes.users import (
     data_nodes,
     mounted_volumes,
 )
-from swarmpy.model.cluster.node import Node, is_reachable, runs_last_release
+from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.placement.shared_volumes import covers, shareable_mounts
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, RestartCondition, enum_name
@@ -103,8 +103,6 @@ def _node_problems(view: StoreView, transfer: VolumeTransfer, node: Node) -> Ite
         yield "it has not connected since the swarm was restored: wait for it, or add another node"
     if node.spec.availability is not Availability.ACTIVE:
         yield f"its availability is {enum_name(node.spec.availability)}: set it to active"
-    if transfer.directories and runs_last_release(node):
-        yield "its release cannot restore directories: upgrade it"
     yield from filter(None, (candidate.outdated_message for candidate in nodes))
 
 

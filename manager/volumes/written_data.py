@@ -9,8 +9,6 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVI
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.location import claims_by, locate, mounts_by_source, newest_first
 from swarmpy.manager.volumes.users import claimed_mount
-from swarmpy.model import features
-from swarmpy.model.cluster.node import runs_last_release
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupStatus, Omission
@@ -124,9 +122,7 @@ def _omission(view: StoreView, service: Service, claim: VolumeClaim, mount: Moun
         return Omission.SYSTEM_PATH
     if claim.is_known_remote or claim.is_void:
         return Omission.FILE_SERVER
-    if not _is_deployed_since_upgrade(view, service):
-        return Omission.UNTIL_DEPLOY
-    return Omission.OLD_NODE if runs_last_release(view.get(NODES, claim.node_id)) else None
+    return None if _is_deployed_since_upgrade(view, service) else Omission.UNTIL_DEPLOY
 
 
 def _is_deployed_since_upgrade(view: StoreView, service: Service) -> bool:
@@ -137,4 +133,4 @@ def _is_deployed_since_upgrade(view: StoreView, service: Service) -> bool:
     cluster = get_cluster(view)
     deploys = view.find(STACK_DEPLOYS, "stack", service.stack) if service.stack else ()
     revision = max((service.spec_revision, *(deploy.version for deploy in deploys)))
-    return cluster.feature_level >= features.BACKUP_SCOPE and revision > cluster.finalized_revision
+    return revision > cluster.finalized_revision

@@ -5,12 +5,12 @@ not know. An unknown field is worse: it would drop that silently the next time i
 stored until all managers understand it.
 
 Each manager reports its release's `LEVEL`. The cluster's level is the lowest of those, and never falls. A write that
-needs a higher level is rejected, with the advice to upgrade. Here three managers go from level 12 to 13:
+needs a higher level is rejected, with the advice to upgrade. Here three managers go from level 13 to 14:
 
-    managers     cluster   a field that needs level 13
-    12, 12, 12   12        unknown to all of them
-    13, 13, 12   12        rejected by the upgraded ones, whichever leads
-    13, 13, 13   13        stored; from now on, no manager can be downgraded
+    managers     cluster   a field that needs level 14
+    13, 13, 13   13        unknown to all of them
+    14, 14, 13   13        rejected by the upgraded ones, whichever leads
+    14, 14, 14   14        stored; from now on, no manager can be downgraded
 
 During `swarm upgrade` the cluster's level is held until `--finalize`, so that a rollback stays possible.
 
@@ -26,14 +26,17 @@ from typing import Final
 
 from swarmpy.errors import invalid
 
-LEVEL: Final = 13
+LEVEL: Final = 14
 """The feature level of this release."""
 
-LAST_RELEASE: Final = "0.8.0"
+LAST_RELEASE: Final = "0.9.0"
 """The only earlier release that may run in a swarm with this one."""
 
-LAST_LEVEL: Final = 12
+LAST_LEVEL: Final = 13
 """The feature level of `LAST_RELEASE`. Everything that it can store needs no check of the level."""
+
+DATA_RULES: Final = 14  # COMPAT(0.11.0)
+"""The feature level at which this release's rules for data begin."""
 
 PROTECTIONS: Final = 13  # COMPAT(0.10.0)
 """Minimum feature level at which the rules for data and health also hold in a swarm with Docker's defaults."""

@@ -86,7 +86,7 @@ class NodeCallProxy(grpc.GenericRpcHandler):
         if method == WRITE_BLOB:
             first = authorize_blob_write(self._store.view(), first, node.id)
         elif not caller.is_admin and method in STACK_VOLUME_CALLS:
-            first = authorize_stack_volume_call(self._store.view(), method, first, node)
+            first = authorize_stack_volume_call(method, first, node)
         elif not caller.is_admin:
             _, first = authorize_task_call(self._store.view(), method, first, node.id)
         if audited is not None and not is_stat(subject := subject_of(method, first)):

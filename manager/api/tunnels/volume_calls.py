@@ -9,17 +9,15 @@ from google.protobuf.message import DecodeError
 from swarmpy.api.v1 import volumes_pb2
 from swarmpy.errors import Code, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
 from swarmpy.model.access.users import Role
-from swarmpy.model.cluster.node import Node, runs_last_release
+from swarmpy.model.cluster.node import Node
 from swarmpy.rpc.policy import PACKAGE
 
 STACK_VOLUME_CALLS: Final = (f"{PACKAGE}Volumes/ListOfStack", f"{PACKAGE}Volumes/RemoveOfStack")
 """The calls that deployers may make. The node limits them to the volumes of the stack in the request."""
 
 
-def authorize_stack_volume_call(view: StoreView, method: str, data: bytes, node: Node) -> bytes:
+def authorize_stack_volume_call(method: str, data: bytes, node: Node) -> bytes:
     """Return the request to relay. Raises PERMISSION_DENIED unless the caller is a deployer of the stack that it names.
 
     Only volumes whose names have the stack's prefix count as the stack's. The stack label is not enough, since an admin
@@ -28,9 +26,7 @@ def authorize_stack_volume_call(view: StoreView, method: str, data: bytes, node:
     caller, request = current_caller(), _decode(data)
     if not request.stack or not caller.may(Role.DEPLOYER, request.stack):
         raise caller.denied("remove a stack's volumes", Role.DEPLOYER, request.stack)
-    # COMPAT(0.10.0): a node of 0.8.0 deletes the volume instead of setting it aside.
-    is_protected = method.endswith("/RemoveOfStack") and cluster_level(view) >= features.PROTECTIONS
-    if is_protected and (runs_last_release(node) or node.description.is_outdated):
+    if method.endswith("/RemoveOfStack") and node.description.is_outdated:
         raise SwarmError(
             Code.PERMISSION_DENIED,
             f"node {node.name} runs an earlier release, which would delete volume {request.name} for good: ask an "

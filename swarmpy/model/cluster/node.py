@@ -24,8 +24,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.cluster.firewall import FirewallReport
 from swarmpy.model.cluster.host_programs import ProgramFault
 from swarmpy.model.cluster.reboot import REBOOT_REQUIRED, NodeReboot, RebootStep
-from swarmpy.model.cluster.version_order import is_outdated_release, version_key
-from swarmpy.model.features import LAST_RELEASE
+from swarmpy.model.cluster.version_order import is_outdated_release
 from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources
@@ -540,12 +539,6 @@ class Node(Model, frozen=True):
         """Whether the node has a load balancer, gets endpoints and is not down."""
         has_data_plane = Capability.DATA_PLANE in self.description.capabilities
         return not self.is_down and has_data_plane and not self.is_off_mesh
-
-
-def runs_last_release(node: Node | None) -> bool:
-    """COMPAT(0.10.0): such a node can back up and restore only volumes, and only under their own names."""
-    release = "" if node is None else node.description.engine_version
-    return bool(release) and version_key(release)[:2] == version_key(LAST_RELEASE)[:2]
 
 
 def is_reachable(node: Node | None) -> TypeGuard[Node]:

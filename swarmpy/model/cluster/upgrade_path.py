@@ -20,7 +20,7 @@ from swarmpy.model.cluster.upgrade import Upgrade, UpgradeState
 from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 
-LAST_RELEASE_COMMIT: Final = "33a3cf97"
+LAST_RELEASE_COMMIT: Final = "c7c20a9b1"
 """The steps name the commit, because a clone may have no tags."""
 MANUAL: Final = "docs/reference/upgrading.md"
 

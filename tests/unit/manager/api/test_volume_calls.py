@@ -23,7 +23,7 @@ async def authorize(method: str, stack: str, release: str = __version__) -> Stac
     async with running_store() as store:
         with acting_as(DEPLOYER):
             try:
-                return StackVolumeRequest.FromString(authorize_stack_volume_call(store.view(), method, request, node))
+                return StackVolumeRequest.FromString(authorize_stack_volume_call(method, request, node))
             except SwarmError as error:
                 refusal = error  # raised outside the store's task group
     raise refusal
