@@ -20,15 +20,8 @@ from swarmpy.compose import schema
 from swarmpy.model.features import LAST_LEVEL
 from tests.support.pages import ROOT
 
-REMOVED = {
-    "deploys.ticket",
-    "deploys.begin",
-    "deploys.writing",
-    "deploys.ending_on_error",
-    "deploys.end",
-    "deploys.run(begun=...)",
-}
-"""The exceptions, which existed for older managers. The changelog gives their replacements."""
+REMOVED: set[str] = set()
+"""The exceptions. The changelog must give their replacements."""
 VARIADIC = (inspect.Parameter.VAR_POSITIONAL, inspect.Parameter.VAR_KEYWORD)
 
 
