@@ -143,7 +143,6 @@ PURE: Final = (
     "manager/alerts/messages.py",
     "manager/alerts/old_nodes.py",
     "manager/alerts/operations.py",
-    "manager/alerts/protection_changes.py",
     "manager/alerts/outages.py",
     "manager/alerts/pairs.py",
     "manager/alerts/policy.py",

@@ -34,7 +34,6 @@ from swarmpy.manager.alerts.outages import (
     with_services,
 )
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
-from swarmpy.manager.alerts.protection_changes import protection_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
 from swarmpy.manager.alerts.sent_directories import sent_directory_issues
 from swarmpy.manager.alerts.server_errors import (
@@ -198,7 +197,6 @@ def _stored_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
     yield from (*adoption_issues(view), *subnet_issues(view), *clone_issues(view), *deploy_issues(view))
     yield from (*backup_issues(view, now), *image_issues(view), *token_issues(view, now), *mesh_issues(view, now))
     yield from open_port_issues(view)
-    yield from protection_issues(view)  # COMPAT(0.10.0)
 
 
 def _unless_halted(view: StoreView, findings: DetectedIssues) -> DetectedIssues:

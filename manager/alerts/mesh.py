@@ -15,7 +15,6 @@ from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.data_moves import has_no_other_node
 from swarmpy.manager.volumes.groups import stays_with_volumes
-from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.host_programs import ProgramUse
@@ -61,7 +60,7 @@ def _uses_unknown_mesh(cluster: Cluster, node: Node) -> bool:
 
 def _awaits_choice(cluster: Cluster, nodes: Collection[Node]) -> bool:
     """Return whether traffic crosses a network unencrypted, and no admin has accepted that."""
-    if cluster.spec.mesh is not None or cluster.mesh_status.is_declined or cluster.feature_level < features.MESH_CHOICE:
+    if cluster.spec.mesh is not None or cluster.mesh_status.is_declined:
         return False
     addresses = (node.data_addr for node in nodes if not node.uses_mesh_device)
     return len(nodes) > 1 and any(is_ip_address(text) and not ip_address(text).is_loopback for text in addresses)

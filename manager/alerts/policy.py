@@ -38,7 +38,6 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.FAILOVER_LOST: 0.0,
     Condition.FILES_DIFFER: 0.0,
     Condition.UNSAVED_FILES: 0.0,
-    Condition.RULES_CHANGED: 60.0,  # nodes first report their images' volumes, which add services to the list
     Condition.JOB_FAILED: 0.0,
     Condition.JOB_STUCK: 3600.0,  # the run may only be slow
     Condition.JOB_BLOCKED: 120.0,

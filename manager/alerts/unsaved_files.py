@@ -13,8 +13,7 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.policy.kept_files import acknowledged_for_node
 from swarmpy.manager.store.tables import NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.storage.unsaved_files import MAX_RESCUED_BYTES, MAX_RESCUES, UnsavedDatabase, UnsavedFiles
@@ -51,10 +50,8 @@ def _pending_paths(service: Service, files: UnsavedFiles) -> list[str]:
     return [] if files.is_displaced else files.unacknowledged(service.acknowledged_files)
 
 
-def unacknowledged_rescues(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> list[ReportedFiles]:
+def unacknowledged_rescues(service: Service, reported: Sequence[ReportedFiles]) -> list[ReportedFiles]:
     """Return the rescues that their nodes must not delete."""
-    if cluster_level(view) < features.PROTECTIONS:  # COMPAT(0.10.0): their acknowledgement cannot be stored yet
-        return []
     return [task for task in reported if task.files.volume and not _is_acknowledged(service, task.files)]
 
 
@@ -74,7 +71,7 @@ def check_rescue_limit(view: StoreView, reports: Mapping[str, StatsReport], serv
     """Raise FAILED_PRECONDITION if a service has so many unacknowledged rescues that it must not be deployed."""
     reported = reported_by_service(view, reports)
     for service in services:
-        if excess := _describe_excess(unacknowledged_rescues(view, service, reported.get(service.name.casefold(), ()))):
+        if excess := _describe_excess(unacknowledged_rescues(service, reported.get(service.name.casefold(), ()))):
             raise precondition(
                 f"service {service.name}: {excess}: save what you need, as `swarmpy alert issues` shows, and then have "
                 f"an operator run {remedies.acknowledge_files(service.name).quoted}"
@@ -100,7 +97,7 @@ def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack
 
 def for_unsaved_files(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> IssueAdvice | None:
     """Return the advice for a service's unsaved files, or None if all are acknowledged."""
-    rescues = unacknowledged_rescues(view, service, reported)
+    rescues = unacknowledged_rescues(service, reported)
     excess = _describe_excess(rescues)
     named = [task for task in rescues if excess or task.files.is_displaced]
     pending = [task for task in reported if task in named or _pending_paths(service, task.files)]

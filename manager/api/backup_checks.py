@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from swarmpy.errors import not_found, precondition
+from swarmpy.errors import not_found
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.store.tables import BACKUPS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.protection import protection_warnings
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.mounts import backed_up_mounts
@@ -24,12 +23,6 @@ def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec
         SwarmError: NOT_FOUND if the spec names an unknown backup target. A stack deploy gets only a warning, since its
             file may also be meant for other swarms.
     """
-    is_new_kind = spec.mode.kind.is_global or not backed_up_mounts(spec.task)
-    if spec.backup and is_new_kind and cluster_level(view) < features.BACKUP_SCOPE:  # COMPAT(0.10.0)
-        raise precondition(
-            f"service {spec.name} is global or has no named volume, so its backups need a finalized upgrade: run "
-            "`swarmpy swarm upgrade --finalize` first"
-        )
     if not deploy_id and all_targets(unfiltered(view)) and (problem := _unknown_target(view, before, spec)):
         raise not_found(problem)
     return backup_warnings(view, before, spec)

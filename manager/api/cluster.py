@@ -13,7 +13,6 @@ from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
 from swarmpy.manager.policy.drill import end_drill
 from swarmpy.manager.policy.halt import accept_older_state, unaccepted_states, uncompared_nodes
-from swarmpy.manager.policy.remedies import FINALIZE_UPGRADE
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
@@ -118,11 +117,6 @@ class ClusterSettingsApi:
                 edge = msgspec.structs.replace(spec.edge, large_headers=cluster.spec.edge.large_headers)
                 kept = msgspec.structs.replace(kept, edge=edge)
             changed = msgspec.structs.replace(cluster, version=version, spec=kept, updated_at=now_s)
-            if changed.awaits_protections and not cluster.awaits_protections:  # COMPAT(0.10.0)
-                raise precondition(
-                    "until the upgrade is finalized, Docker's defaults would also turn off the rules for data and "
-                    f"health: run {FINALIZE_UPGRADE.quoted} first"
-                )
             if spec.autolock != bool(cluster.unlock_key):
                 changed = replace_unlock_key(changed, fresh_key if spec.autolock else "")
             return tx.update(CLUSTERS, changed).id

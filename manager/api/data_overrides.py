@@ -7,7 +7,6 @@ from collections.abc import Mapping
 import msgspec
 
 from swarmpy.errors import precondition
-from swarmpy.manager.alerts.protection_changes import is_listed
 from swarmpy.manager.alerts.sent_directories import sent_directory_issues
 from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths, unacknowledged_rescues
 from swarmpy.manager.api.resolve import find_service
@@ -78,20 +77,16 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
     """Record that the user accepts a service's abandoned or half-initialized data, and return descriptions of the data.
 
     This covers as many volumes and directories as fit in the transaction, and the unsaved files and rescues in
-    the nodes' `reports`. If the issue `rules_changed` lists the service, only that is acknowledged, so that the issue's
-    remedy cannot give up data.
+    the nodes' `reports`.
 
     Raises:
         SwarmError: NOT_FOUND; FAILED_PRECONDITION if there is no such data.
     """
     service = find_service(tx, ref)
-    if is_listed(tx, service):  # COMPAT(0.10.0)
-        tx.update(SERVICES, msgspec.structs.replace(service, has_acknowledged_protections=True))
-        return ["its new behavior since the upgrade"]
     claims = data_left_behind(tx, service.name)[: MAX_CHANGES // 2]  # the audit log needs rows too
     reported = reported_by_service(tx, reports).get(service.name.casefold(), ())
     paths = unacknowledged_paths(service, reported)[:MAX_ACKNOWLEDGED]
-    rescues = [task.files for task in unacknowledged_rescues(tx, service, reported)][:MAX_ACKNOWLEDGED_RESCUES]
+    rescues = [task.files for task in unacknowledged_rescues(service, reported)][:MAX_ACKNOWLEDGED_RESCUES]
     service, written = _accept_sent_directories(tx, service)
     accepted = [*_accept_half_initialized(tx, service), *written]
     if not claims and not paths and not rescues and not accepted:

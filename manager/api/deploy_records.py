@@ -8,7 +8,6 @@ from msgspec.structs import replace
 
 from swarmpy.errors import invalid
 from swarmpy.manager.policy.history import spec_digest, spec_size_bytes, unscaled
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import DEPLOY_RECORDS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -44,9 +43,7 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
     revision, started_at = _join_deploy(tx, service.stack, deploy_id, now_s)
     change = DeployChange.CREATED if old is None else DeployChange.REMOVED if new is None else DeployChange.UPDATED
     # Use `previous_spec`, not the spec that was just replaced, because it is never a spec whose update failed.
-    before = new.previous_spec if new is not None else None
-    if new is None and not awaits_finalization(tx):  # COMPAT(0.10.0): 0.8.0 would take it for a spec to restore
-        before = service.spec
+    before = new.previous_spec if new is not None else service.spec
     if (earlier := tx.get(DEPLOY_RECORDS, service.id)) is not None:
         if earlier.revision == revision and new is not None:  # a deploy may update a service twice
             change, before = earlier.change, earlier.before

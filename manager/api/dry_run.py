@@ -19,10 +19,11 @@ from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, V
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, spec_warnings
 from swarmpy.manager.volumes.replica_data import gathering_notes
-from swarmpy.manager.volumes.single_writers import overlap_notes, without_overlap
+from swarmpy.manager.volumes.single_writers import overlap_notes
 from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.deploys.deploy_limits import check_deploy_size
+from swarmpy.model.deploys.single_writers import with_one_writer
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.secret import SecretSpec
@@ -67,7 +68,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     needs: list[NeededException] = []
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
-        notes, spec = overlap_notes(view, spec), without_overlap(view, spec)
+        notes, spec = overlap_notes(spec), with_one_writer(spec)
         fill(response.service, spec)
         if not needs:
             visible = view if caller.is_admin else FilteredView(view, caller)

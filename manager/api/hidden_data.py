@@ -16,7 +16,6 @@ from swarmpy.errors import Problem
 from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.policy.history import earlier_versions
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
@@ -48,8 +47,6 @@ def hidden_data_problems(
     Args:
         empty_directories: the paths in which no node has files. Any other directory may have been filled by hand.
     """
-    if STACK_LABEL not in spec.labels and awaits_finalization(view):  # COMPAT(0.10.0)
-        return []
     replaced = [] if before is None else list(_replaced_data(view, spec, before, empty_directories))
     return replaced or list(_unmounted_data(view, spec, before) if STACK_LABEL in spec.labels else ())
 

@@ -17,7 +17,6 @@ from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.access.users import Role
 from swarmpy.model.placement.shared_volumes import (
@@ -60,8 +59,6 @@ class PathLocator:
         view = self._store.view()
         before = next((service.spec for service in view.find(SERVICES, "name", spec.name)), None)
         written = set(written_directories(spec.task))
-        if awaits_finalization(view):  # COMPAT(0.10.0)
-            return spec, frozenset()
         new = written.difference(written_directories(before.task)) if before is not None else set()
         if before is not None and not new and bind_sources(before.task) == bind_sources(spec.task):
             kept = {

@@ -12,7 +12,6 @@ from typing import Final
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
@@ -50,8 +49,6 @@ def check_renames(
 
 def _check_split_volumes(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
     """Refuse a service that starts to mount another's volume, but would get a new one on another node."""
-    if awaits_finalization(view):  # COMPAT(0.10.0)
-        return
     stack, nodes = spec.labels.get(STACK_LABEL, ""), view.all(NODES)
     for volume in sorted(set(shareable_volumes(spec)).difference(shareable_volumes(before.spec) if before else ())):
         with_data = {claim.node_id for claim in claims_by(view, "volume", volume) if claim.has_data}

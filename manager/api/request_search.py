@@ -10,7 +10,6 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model import features
 from swarmpy.model.access.users import Role
 from swarmpy.model.logs.requests import RequestFilter, RequestKind
 
@@ -57,6 +56,4 @@ def request_log_warnings(view: StoreView) -> list[str]:
     """Return why the nodes keep no requests, if they do not."""
     if (cluster := find_cluster(view)) is None:
         return []
-    if cluster.feature_level <= features.LAST_LEVEL:  # COMPAT(0.10.0)
-        return ["requests are kept only once the swarm's upgrade is finalized"]
     return [] if cluster.spec.logs.retention_s else ["no requests are kept, because `--log-retention` is 0"]

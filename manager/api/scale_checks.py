@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
@@ -40,7 +39,7 @@ def _common_database_mounts(view: StoreView, spec: ServiceSpec) -> list[Mount]:
     """Return the mounts in which several replicas of a database server would write to the same files."""
     if spec.mode.kind is not ModeKind.REPLICATED or peak_tasks(spec) < 2 or not is_database(spec):
         return []
-    if awaits_finalization(view) or has_disposable_data(spec):  # COMPAT(0.10.0)
+    if has_disposable_data(spec):
         return []
     gathered = gathered_mounts(view, spec)
     return [

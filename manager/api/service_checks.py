@@ -12,12 +12,9 @@ from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.port_access import unguarded_port_warnings
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model import features
-from swarmpy.model.cluster.firewall import exposes_database
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.deploys.required_levels import required_levels
 from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
@@ -57,19 +54,8 @@ def resolve_attachments(view: StoreView, networks: tuple[NetworkAttachment, ...]
 
 def check_feature_levels(view: StoreView, spec: ServiceSpec) -> None:
     """Raise FAILED_PRECONDITION if the spec sets a field that some manager is too old to store."""
-    for feature, needed in required_levels(without_early_http2(view, spec)):
+    for feature, needed in required_levels(spec):
         require_feature_level(get_cluster(view), feature, needed)
-
-
-def without_early_http2(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return the spec as it is stored while an upgrade is not finalized: `http2=true` then means the default.
-
-    COMPAT(0.10.0): 0.8.0 accepts that option too, and its rules prefer HTTP/2 anyway.
-    """
-    if not any(route.prefers_http2 for route in spec.routes) or get_cluster(view).feature_level > features.LAST_LEVEL:
-        return spec
-    routes = tuple(msgspec.structs.replace(route, prefers_http2=False) for route in spec.routes)
-    return msgspec.structs.replace(spec, routes=routes)
 
 
 def _resolve_attachment(view: StoreView, attachment: NetworkAttachment) -> NetworkAttachment:
@@ -157,26 +143,7 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
     named = view.find(SERVICES, "name", spec.name)
     before = next((service.previous_spec if service.spec == spec else service.spec for service in named), None)
     warnings += (*spec_warnings(view, spec, before), *unguarded_port_warnings(view, spec))
-    return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec), *_firewall_warnings(view, spec)]
-
-
-def _firewall_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """COMPAT(0.10.0): until the upgrade is finalized, only ufw closes database ports."""
-    cluster = find_cluster(view)
-    for port in spec.endpoint.ports if cluster and cluster.spec.firewall and awaits_finalization(view) else ():
-        if not (port.publish and exposes_database(port)):
-            continue
-        if port.mode is PublishMode.HOST:
-            yield (
-                f"the database port {port.target} is open to everyone, since the firewall does not filter `host` mode: "
-                "remove it, or publish it on a private address"
-            )
-        else:
-            yield (
-                f"the firewall keeps the database port {port.published or port.target} closed; other services need no "
-                "published port. To connect, use `swarmpy service port-forward`, or run "
-                f"`ufw allow from ADDRESS to any port {port.published or 'PORT'} proto tcp` on the nodes"
-            )
+    return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
 
 
 def _autoscaling_warnings(spec: ServiceSpec) -> Iterator[str]:

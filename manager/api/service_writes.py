@@ -10,7 +10,6 @@ import msgspec
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, invalid, precondition
 from swarmpy.manager.access.admission import check_spec, confine_rollback, confine_rollback_target, confine_spec
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.alerts.protection_changes import settle_protection_changes
 from swarmpy.manager.api.backup_checks import check_backups
 from swarmpy.manager.api.credentials import (
     check_credentials,
@@ -29,7 +28,7 @@ from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import check_variables
-from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks, without_early_http2
+from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs, without_run_request
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
@@ -49,8 +48,9 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
-from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database, without_overlap
+from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database
 from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.deploys.single_writers import with_one_writer
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.old_formats import dropped_legacy_paths
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
@@ -99,11 +99,10 @@ def create_service(
 ) -> tuple[Service, list[str]]:
     """Create a service from an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
-    spec = without_early_http2(tx, spec)
     check_spec(tx, spec, None)
     check_image_exists(tx, spec.task.container.image)
     _check_name(tx, spec)
-    warnings, spec = _notes(tx, spec, None, deploy_id), without_overlap(tx, spec)
+    warnings, spec = _notes(tx, spec, None, deploy_id), with_one_writer(spec)
     warnings += [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
     check_database_replicas(tx, None, spec)
     check_ports(tx, spec, service_id)
@@ -133,7 +132,6 @@ def update_service(
 ) -> tuple[Service, list[str]]:
     """Update a service to an already validated spec, and return the service with any warnings."""
     auth, deploy_id = options.auth, options.deploy_id
-    spec = without_early_http2(tx, spec)
     # Updating a secret or config does not always update the jobs that use it, since that would run them. So drop a
     # job's pinned versions here, to give the job the latest data.
     wanted = unpin_payloads(spec) if spec.mode.kind.is_job else spec
@@ -141,7 +139,7 @@ def update_service(
     check_credentials(wanted, auth)
     check_feature_levels(tx, wanted)
     resolved = confine_spec(tx, pin_payloads(tx, resolve_networks(tx, wanted)), service)
-    warnings, resolved = _notes(tx, resolved, service, deploy_id), without_overlap(tx, resolved)
+    warnings, resolved = _notes(tx, resolved, service, deploy_id), with_one_writer(resolved)
     warnings += _check_update(tx, service, resolved, options, now_s)
     if options.take_routes:
         _release_routes(tx, resolved, deploy_id, now_s)
@@ -215,8 +213,8 @@ def _notes(tx: Transaction, spec: ServiceSpec, service: Service | None, deploy_i
     """Return what the managers decide for the service's data and ports. A deploy has these notes from its dry run."""
     if deploy_id:
         return []
-    notes = [*overlap_notes(tx, spec), *gathering_notes(tx, spec, None if service is None else service.spec)]
-    return [*notes, *port_notes(tx, service, without_overlap(tx, spec))]
+    notes = [*overlap_notes(spec), *gathering_notes(tx, spec, None if service is None else service.spec)]
+    return [*notes, *port_notes(tx, service, with_one_writer(spec))]
 
 
 def _check_update(
@@ -290,7 +288,7 @@ def replace_spec(
     source: SourceRevision | None = None,
 ) -> Service:
     _check_identity(service, spec)
-    spec = without_overlap(tx, spec)
+    spec = with_one_writer(spec)
     if spec.task.container.image != service.spec.task.container.image:
         check_image_exists(tx, spec.task.container.image)
     check_ports(tx, spec, service.id)
@@ -304,7 +302,6 @@ def replace_spec(
         before = confine_rollback_target(tx, rollback_target(service, spec), service, spec)
         amend_history(tx, service, spec)
     before = before and without_run_request(before, spec)
-    service = settle_protection_changes(tx, service)  # COMPAT(0.10.0)
     changed = msgspec.structs.replace(
         with_cluster_defaults(tx, service), spec=spec, previous_spec=before, updated_at=now_s, spec_revision=tx.revision
     )

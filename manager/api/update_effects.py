@@ -6,7 +6,6 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -46,7 +45,7 @@ def update_job_runs(view: StoreView, service: Service, before: ServiceSpec | Non
     runs = append_run(
         service.runs, service.spec_version, now_s, kept=history_limit, replaces=not allows_concurrent, total=total
     )
-    return service.with_runs(runs, summarizes=not awaits_finalization(view))
+    return service.with_runs(runs)
 
 
 def without_run_request(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSpec:

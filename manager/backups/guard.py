@@ -32,9 +32,8 @@ from swarmpy.manager.backups.targets import find_target
 from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
-from swarmpy.model import features
 from swarmpy.model.access.users import LOCAL_USER
 from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
@@ -96,8 +95,6 @@ def reconciled(
         subject: None if the volume is not backed up.
         by_admin: whether an admin has made the change; None if that is not known.
     """
-    if cluster_level(view) < features.PROTECTIONS:  # COMPAT(0.10.0)
-        return status
     if subject is None:
         return _without_backups(view, status, now, by_admin=by_admin)
     service = subject.service and view.get(SERVICES, subject.service.id)

@@ -20,7 +20,7 @@ from swarmpy.manager.backups.targets import find_target, unseal_access
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.store.watch import Watch
 from swarmpy.model.storage.backup import BackupPoint, BackupStatus
 from swarmpy.model.storage.backup_history import current_cuts, current_owner, next_record
@@ -33,7 +33,6 @@ from swarmpy.util.aio.stalls import excused
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import new_id, short_id
 
-STAMPS_LEVEL: Final = 13  # COMPAT(0.10.0): managers of 0.8.0 would drop a status's stamp
 CHECKPOINT_INTERVAL_S: Final = 3600.0
 """How often the elapsed time is stored. A restart of the leader delays the expiry of backups by at most this."""
 RETRY_INTERVAL_S: Final = 60.0
@@ -88,8 +87,6 @@ class Histories:
 
     async def stamped(self, ids: Sequence[str], repositories: Sequence[RepositoryAccess]) -> list[RepositoryAccess]:
         """Return the repositories of these statuses, each with the stamp for one attempt at a backup."""
-        if cluster_level(self._store.view()) < STAMPS_LEVEL:
-            return list(repositories)
         for status_id in ids:
             await self._begin(status_id)
 
@@ -98,7 +95,7 @@ class Histories:
                 raise precondition("the backup settings have changed")
             stamp = self._current(status)
             stamp = replace(stamp, number=stamp.number + 1)
-            if status.latest is not None and status.latest.stamp is None:  # COMPAT(0.10.0): a worker of 0.8.0 made it
+            if status.latest is not None and status.latest.stamp is None:  # a release before 0.9.0 made it
                 stamp = replace(stamp, after=max(stamp.after, status.latest.created_at))
             tx.update(BACKUPS, replace(status, stamp=stamp))
             return stamp
@@ -110,7 +107,7 @@ class Histories:
         """Begin a history after all backups in a status's repository, unless it has one or its target is read-only."""
         view = self._store.view()
         status = view.get(BACKUPS, status_id)
-        if status is None or status.has_history or not status.target or cluster_level(view) < STAMPS_LEVEL:
+        if status is None or status.has_history or not status.target:
             return
         if (target := find_target(view, status.target)) is not None and not target.is_read_only:
             points = await self._calls.list_points(repository_access(unseal_access(view, target), status.volume))

@@ -25,10 +25,9 @@ from swarmpy.manager.policy.restore_points import pinned_backups
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.hostnames import current_hostname
-from swarmpy.model import features
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, SavedBackup
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.security.recovery_key import repository_access
@@ -231,8 +230,6 @@ class BackupRunner:
             saved = await self._calls.save_volumes(
                 job.node_id, repositories, policy, job.task_id, hostname, pinned, sources
             )
-            if cluster_level(self._store.view()) < features.BACKUP_SCOPE:  # COMPAT(0.10.0)
-                saved = [replace(result, pause_s=0.0) for result in saved]
         else:
             keep_s = guard.state_keep_s(self._store.view(), target.name, policy.keep_s)
             saved = [await self._calls.save_state(repositories[0], keep_s, images_in_use(self._store.view()))]

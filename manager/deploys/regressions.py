@@ -28,7 +28,7 @@ from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.deploys.results import unfinished_predecessors
 from swarmpy.manager.deploys.steps import DeployState, Probe, Step, undoing, with_run
 from swarmpy.manager.orchestrator.symptoms import restarting_until
-from swarmpy.manager.policy.baseline import REGRESSION_HINT, gets_baseline, is_checked_for_regressions, is_unmonitored
+from swarmpy.manager.policy.baseline import REGRESSION_HINT, gets_baseline, is_unmonitored
 from swarmpy.manager.policy.probation import entry_point_requests, first_request
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import serving_tasks
@@ -72,7 +72,7 @@ def record(state: DeployState) -> Step | None:
     if state.latest or run.regression_test is not RegressionTest.NOT_STARTED or run.allows_regressions:
         return None
     changed = [name for name in state.pending if state.plan(name).action is not DeployAction.KEEP]
-    if changed and not any(is_checked_for_regressions(view, state.desired(name).spec) for name in changed):
+    if changed and all(is_unmonitored(state.desired(name).spec) for name in changed):
         return None
     if not changed and not run.pruned:
         return _with_record((), state, _statuses_before_failure(state))
@@ -126,7 +126,7 @@ def baseline_for(state: DeployState, step: DeployStep) -> Baseline | None:
         return ALLOWED
     if step.service is not None or state.run.regression_test is RegressionTest.NOT_STARTED:
         return None
-    if not gets_baseline(state.view, spec):
+    if not gets_baseline(spec):
         return None
     requests, smoke_test = entry_point_requests(spec), first_request(spec)
     taken = [(requests[entry.name], entry.http_status) for entry in state.run.working if entry.name in requests]

@@ -14,7 +14,6 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.deploys.ordering import check_no_later, supersede_running
 from swarmpy.manager.deploys.steps import with_events, with_run
 from swarmpy.manager.policy.restore_points import stack_deploys
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.deploys.deploy_limits import check_deploy_size
@@ -98,12 +97,9 @@ def commit_deploy(
         "digest": digest,
         "pruned": tuple(pruned),
         "unused": tuple(unused),
+        "dependencies": tuple(SavedService(name, after=staged[name].after) for name in entries if staged[name].after),
     }
     deploy = with_run(with_events(deploy, now_s), skips_backup=skips_backup, allows_regressions=allows_regressions)
-    if not awaits_finalization(tx):  # COMPAT(0.10.0)
-        run["dependencies"] = tuple(
-            SavedService(name, after=staged[name].after) for name in entries if staged[name].after
-        )
     return tx.update(STACK_DEPLOYS, with_run(deploy, **run))
 
 

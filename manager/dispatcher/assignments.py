@@ -29,7 +29,6 @@ from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import required_copies
@@ -254,8 +253,7 @@ class AssignmentTracker:
         # A hook's task runs at the same time as its replica, so it must not get the replica's hostname.
         if task.hostname and version is not None and not is_hook_job(version.name):
             assigned.hostname = task.hostname
-        is_protected = not awaits_protections(view)  # COMPAT(0.10.0)
-        if is_protected and version is not None and version.task.runtime is Runtime.CONTAINER:
+        if version is not None and version.task.runtime is Runtime.CONTAINER:
             assigned.keeps_files = True
             # Set this even for a task without mounts, since the volumes that its image declares may not be known yet.
             assigned.first_start_s = _first_start_s(view, task)
@@ -264,7 +262,7 @@ class AssignmentTracker:
             _fill_file_rules(view, assigned, service, task)
         if service is not None and (restart := local_restart_policy(service, task)) is not None:
             assigned.restart.CopyFrom(cast(pb.LocalRestartPolicy, _shared_proto(restart)))
-        if is_protected and service and task.occupies_node and (health := health_policy(view, service, task)):
+        if service and task.occupies_node and (health := health_policy(view, service, task)):
             assigned.health.CopyFrom(cast(pb.HealthPolicy, _shared_proto(health)))
         if service is not None and task.is_wanted:
             assigned.check_context.CopyFrom(cast(pb.CheckContext, _shared_proto(check_context(service, task))))
@@ -274,8 +272,6 @@ class AssignmentTracker:
             history = port_history(task, slot_tasks, aliases)
             if service is not None:
                 history = with_probation(view, service, task, history)
-                if awaits_protections(view, service.spec):  # COMPAT(0.10.0)
-                    history = replace(history, smoke_test=None)
             assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:

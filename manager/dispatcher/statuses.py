@@ -12,7 +12,6 @@ import msgspec
 
 from swarmpy.manager.policy.quotes import QuoteMasker
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -115,8 +114,6 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
     status = quotes.mask_status(tx, task, status)
     if status.image_volumes:
         status = msgspec.structs.replace(status, image_volumes=())
-    if status.shared_database and awaits_finalization(tx):  # COMPAT(0.10.0)
-        status = msgspec.structs.replace(status, shared_database="")
     has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
     if should_apply(task, node_id, status):
         tx.update(TASKS, record_status(task, status, now) if has_failed else task.with_status(status))

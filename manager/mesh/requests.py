@@ -15,9 +15,8 @@ from swarmpy.manager.policy.remedies import CANCEL_CONVERSION
 from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots import requests as reboot_requests
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICES
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.data_moves import bounded
-from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import NodeReboot
@@ -73,7 +72,6 @@ def declined(view: StoreView) -> Cluster:
         SwarmError: FAILED_PRECONDITION if the mesh has to stay.
     """
     cluster = get_cluster(view)
-    require_feature_level(cluster, "the choice to do without the mesh", features.MESH_CHOICE)
     if cluster.spec.mesh is None:
         return replace(cluster, mesh_status=replace(cluster.mesh_status, is_declined=True))
     if cluster.mesh_status.phase is not MeshPhase.ACTIVE:

@@ -274,7 +274,7 @@ class _TaskCreator:
             state=self._states[number],
             status_at=self._now,
         )
-        if action.after and keeps_container_files(self._tx, service):
+        if action.after and keeps_container_files(service):
             continued = find_continued(self._tx.find(TASKS, "slot", task.slot_key), number, self._matchers[number])
             task = msgspec.structs.replace(task, continues=continued)
         self._tx.create(TASKS, _with_history(self._tx, task) if action.after else task)
@@ -313,7 +313,7 @@ def _mark_stopped(tx: Transaction, task: Task, action: StopTask, now: float) -> 
     node = tx.get(NODES, task.node_id) if task.is_wanted else None
     is_on_down_node = node is not None and node.is_down
     is_held_on_down_node = is_on_down_node and task.desired_state is TaskState.READY
-    if is_on_down_node and (service := tx.get(SERVICES, task.service_id)) and keeps_container_files(tx, service):
+    if is_on_down_node and (service := tx.get(SERVICES, task.service_id)) and keeps_container_files(service):
         task = msgspec.structs.replace(task, is_left_behind=not is_held_on_down_node)
     task = msgspec.structs.replace(task, desired_state=action.desired, desired_reason=action.reason)
     if task.state > TaskState.PENDING and not is_held_on_down_node:

@@ -24,7 +24,7 @@ RETRY_INTERVAL_S: Final = 3600.0
 
 
 def start_due_run(
-    service: Service, now_s: float, tasks: Iterable[Task] = (), *, is_drill: bool = False, is_finalized: bool = True
+    service: Service, now_s: float, tasks: Iterable[Task] = (), *, is_drill: bool = False
 ) -> Service | None:
     """Return the job with a new run started, or with the reason for skipping it recorded; None if nothing is due.
 
@@ -36,7 +36,6 @@ def start_due_run(
     Args:
         tasks: the job's tasks, used to detect an earlier run that is stuck and must be ended.
         is_drill: the swarm is a restored copy, which skips every run, and does not make up for it later.
-        is_finalized: no manager of 0.8.0 may lead, so newer fields may be stored. COMPAT(0.10.0)
     """
     schedule = service.spec.mode.schedule
     try:
@@ -53,7 +52,7 @@ def start_due_run(
     if is_drill:
         table = _record_missed(service.timetable, times.passed, "this swarm was a drill at the time")
         return msgspec.structs.replace(service, timetable=msgspec.structs.replace(table, next_at=times.next_at))
-    service = _fail_stuck_runs(service, tasks, now_s, is_finalized=is_finalized)
+    service = _fail_stuck_runs(service, tasks, now_s)
     active = next((run for run in service.runs if run.is_active), None)
     table = msgspec.structs.replace(service.timetable, next_at=times.next_at)
     if active is not None and schedule.concurrency is ConcurrencyPolicy.FORBID:
@@ -70,7 +69,7 @@ def start_due_run(
         due_at=times.last_at,
         total=service.spec.mode.total_completions,
     )
-    return msgspec.structs.replace(service, timetable=table).with_runs(runs, summarizes=is_finalized)
+    return msgspec.structs.replace(service, timetable=table).with_runs(runs)
 
 
 def apply_elapsed_times(
@@ -98,7 +97,7 @@ def apply_elapsed_times(
     return msgspec.structs.replace(service, runs=tuple(map(updated, service.runs)))
 
 
-def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float, *, is_finalized: bool) -> Service:
+def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float) -> Service:
     """Fail each job run whose unfinished tasks are all stuck.
 
     Retries are unlimited by default, so such a run might otherwise never end.
@@ -118,7 +117,7 @@ def _fail_stuck_runs(service: Service, tasks: Iterable[Task], now_s: float, *, i
         message = f"task {left[0].slot_id} had not succeeded when the next run was due"
         if error := last_errors.get(left[0].slot_id):
             message = f"{message}: {error}"
-        is_cut_short = is_finalized and 0 < max(map(count_failed_attempts, left)) < KEEPS_FAILING_AFTER
+        is_cut_short = 0 < max(map(count_failed_attempts, left)) < KEEPS_FAILING_AFTER
         return msgspec.structs.replace(
             run, state=RunState.FAILED, ended_at=now_s, message=message, is_cut_short=is_cut_short
         )

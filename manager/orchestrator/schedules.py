@@ -13,7 +13,6 @@ from swarmpy.manager.orchestrator.due_runs import apply_elapsed_times, start_due
 from swarmpy.manager.orchestrator.proof import REPORT_WAIT_S
 from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -96,8 +95,8 @@ class CronScheduler:
             now_s, may_time_out = self._clock.now(), self._clock.monotonic() >= self._timeouts_from_s
             elapsed_s = {number: watch.elapsed_s() for number, watch in self._stopwatches.get(service_id, {}).items()}
             job = apply_elapsed_times(stored, elapsed_s, now_s, may_time_out=may_time_out)
-            tasks, is_finalized = tx.find(TASKS, "service_id", service_id), not awaits_finalization(tx)
-            job = start_due_run(job, now_s, tasks, is_drill=is_drill(tx), is_finalized=is_finalized) or job
+            tasks = tx.find(TASKS, "service_id", service_id)
+            job = start_due_run(job, now_s, tasks, is_drill=is_drill(tx)) or job
             return tx.update(SERVICES, job) if job != stored else None
 
         service = await self._store.update(change)

@@ -18,7 +18,6 @@ from swarmpy.manager.orchestrator.version_facts import VersionFacts
 from swarmpy.manager.policy.deploy_runs import have_retries_ended
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.update_policy import trusted_at
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.endpoints import TargetPort
@@ -162,8 +161,6 @@ class ServiceContext:
 
     def plan_restart(self, task: Task) -> RestartDecision | None:
         """Return the restart of a task that has exited on its own; None if the restart policy gives it none."""
-        if awaits_protections(self._view()):  # COMPAT(0.10.0)
-            return plan_restart(task, restart_policy(self.service, task), self.now)
         if self.have_retries_ended:
             return None
         policy = RestartPolicy() if self._may_start_elsewhere(task) else restart_policy(self.service, task)
@@ -173,9 +170,7 @@ class ServiceContext:
     @cached_property
     def have_retries_ended(self) -> bool:
         """Whether the service is a job that gets no more retries, because its deploy has failed."""
-        if not self.is_job or awaits_protections(self._view()):  # COMPAT(0.10.0)
-            return False
-        return have_retries_ended(self._view(), self.service)
+        return self.is_job and have_retries_ended(self._view(), self.service)
 
     def _may_start_elsewhere(self, task: Task) -> bool:
         """Return whether a node has rejected the task of a job that runs once, and other nodes have yet to try it."""
@@ -187,8 +182,6 @@ class ServiceContext:
     def gets_second_try(self, task: Task) -> bool:
         """Return whether a task is its slot's first of the current version, and another node could try after it."""
         if task.spec_version != self.service.spec_version or not gets_second_tries(self.service):
-            return False
-        if awaits_protections(self._view(), self.service.spec):  # COMPAT(0.10.0)
             return False
         return not self.proof.failed_starts(task) and any(node != task.node_id for node in self.nodes.eligible_ids)
 

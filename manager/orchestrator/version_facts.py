@@ -8,7 +8,6 @@ from functools import cached_property
 from swarmpy.manager.policy import overlap
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.policy.update_policy import PAUSED, active_policy, prefers_start_first
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
@@ -182,8 +181,6 @@ class VersionFacts:
         return overlap.is_exclusive(self._service, self.get(task.spec_version))
 
     def must_not_overlap(self, task: Task) -> bool:
-        if awaits_protections(self._view(), self._service.spec):  # COMPAT(0.10.0)
-            return self.is_exclusive(task)
         return overlap.must_not_overlap(self._service, self.get(task.spec_version), task)
 
     def stop_timeout_s(self, tasks: Iterable[Task]) -> float:

@@ -18,7 +18,6 @@ from typing import Final
 from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.policy.undo import finished_tasks
 from swarmpy.manager.policy.update_policy import is_trying_new_version
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.endpoints import Transport
@@ -42,19 +41,14 @@ def is_unmonitored(spec: ServiceSpec) -> bool:
     return spec.update.monitor_s <= _NO_MONITORING_S
 
 
-def is_checked_for_regressions(view: StoreView, spec: ServiceSpec) -> bool:
-    """Return whether a change to this spec must keep working what worked before it."""
-    return not is_unmonitored(spec) and not awaits_protections(view, spec)  # COMPAT(0.10.0)
-
-
-def gets_baseline(view: StoreView, spec: ServiceSpec) -> bool:
+def gets_baseline(spec: ServiceSpec) -> bool:
     """Return whether updates to this spec are checked against a baseline: what the previous version did."""
-    return not spec.mode.kind.is_job and is_checked_for_regressions(view, spec)
+    return not spec.mode.kind.is_job and not is_unmonitored(spec)
 
 
 def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s: float) -> Baseline | None:
     """Return how the current tasks behave, such as their open ports, for comparison with the new version `spec`."""
-    if not gets_baseline(view, spec):
+    if not gets_baseline(spec):
         return None
     if is_trying_new_version(service) and service.baseline is not None and not service.allows_regressions:
         # The current version may be broken, and `spec` may be its fix. Keep comparing with the version before it.

@@ -17,9 +17,8 @@ from functools import cache
 
 from swarmpy.manager.policy.task_template import template_key
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, cluster_level
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import SHUTTING_DOWN, is_shutting_down
 from swarmpy.model.states import FileFate, KeptFiles, Runtime, TaskState, VolumeAffinity
@@ -27,10 +26,9 @@ from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
 
 
-def keeps_container_files(view: StoreView, service: Service) -> bool:
+def keeps_container_files(service: Service) -> bool:
     """Return whether a service's tasks pass their containers' files on. Those of a job start fresh."""
-    is_finalized = cluster_level(view) >= features.PROTECTIONS  # COMPAT(0.10.0): 0.8.0 would drop the new fields
-    return is_finalized and service.spec.task.runtime is Runtime.CONTAINER and not service.spec.mode.kind.is_job
+    return service.spec.task.runtime is Runtime.CONTAINER and not service.spec.mode.kind.is_job
 
 
 def template_matcher(view: StoreView, service_id: str, number: int) -> Callable[[int], bool]:
@@ -89,7 +87,7 @@ def takes_restarts(node: Node) -> bool:
 
 def file_fate(view: StoreView, service: Service, task: Task) -> FileFate:
     """Return what a task's node does with the container's own files when the task has stopped."""
-    if not keeps_container_files(view, service) or task.desired_state is TaskState.REMOVE:
+    if not keeps_container_files(service) or task.desired_state is TaskState.REMOVE:
         return FileFate.NONE
     if task.is_wanted or is_awaited(task, slot_tasks := list(view.find(TASKS, "slot", task.slot_key))):
         return FileFate.KEEP
@@ -121,7 +119,3 @@ def tasks_with_new_file_fate(view: StoreView, commit: Commit) -> Iterator[Task]:
         elif before is None and view.count(TASKS, "slot", after.slot_key) > 1:
             others = view.find(TASKS, "slot", after.slot_key)
             yield from (other for other in others if other.kept_files and not other.is_wanted)
-    for cluster in commit.changes_to(CLUSTERS):  # COMPAT(0.10.0): the running tasks get their fate at finalization
-        if cluster.before and cluster.after and cluster.before.feature_level != cluster.after.feature_level:
-            services = (service for service in view.all(SERVICES) if keeps_container_files(view, service))
-            yield from (task for row in services for task in view.find(TASKS, "service_id", row.id) if task.is_wanted)

@@ -35,10 +35,6 @@ ACCEPT_OLDER_STATE: Final = Remedy(
 )
 
 
-def accept_protections(names: Iterable[str]) -> Remedy:  # COMPAT(0.10.0)
-    return Remedy(("service", "acknowledge", *names), "accept the services' new behavior")
-
-
 def publish_options(port: ServicePort) -> dict[str, object]:
     """Return the options of `--publish` that describe a TCP port, without its `allow` list."""
     options = {"published": port.published, "target": port.target, "address": port.address, "name": port.name}

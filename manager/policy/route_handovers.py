@@ -25,7 +25,7 @@ from swarmpy.manager.policy.route_tasks import has_ready_task
 from swarmpy.manager.policy.routes import all_routes
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.restrictions import with_restrictions_of
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.networking.route import RouteSpec
@@ -54,7 +54,7 @@ class OutgoingRoute(NamedTuple):
 def start_handover(tx: Transaction, service: Service, addresses: Collection[str]) -> None:
     """Record that a service is about to give up its routes with these addresses to other services of its stack."""
     routes = {route.address: route for route in service.spec.routes if route.address in addresses}
-    if not routes or cluster_level(tx) < ROUTE_HANDOVERS.level:  # COMPAT(0.10.0): its managers lack the table
+    if not routes:
         return
     earlier = tx.get(ROUTE_HANDOVERS, service.id)
     routes = {route.address: route for route in (earlier.routes if earlier else ())} | routes

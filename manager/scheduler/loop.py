@@ -42,7 +42,6 @@ from swarmpy.manager.scheduler.placement import (
 from swarmpy.manager.scheduler.transfers import held_tasks, place_after_transfers
 from swarmpy.manager.store.commit import Commit, RowChange
 from swarmpy.manager.store.limits import MAX_CHANGES
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import (
     CLUSTERS,
@@ -394,8 +393,6 @@ class Scheduler:
             return PlacementResult({}, {reason: [task.id for task in tasks]})
         view, together = self._store.view(), PlacementResult({})
         preferred = nodes_with_unclaimed_data(view, requirements.version, self._nodes_with_volume)
-        if awaits_protections(view):  # COMPAT(0.10.0)
-            preferred.clear()
         preferred = preferred or set(start_nodes(view, requirements.version))
         if sharers is None and not any(affinity.claims for affinity in affinities.values()):
             if (placement := self._place_near_files(preferred, requirements, tasks)).nodes:
@@ -537,8 +534,6 @@ class Scheduler:
             return frozenset()
         if (verdict := service.current_verdict) and verdict.is_proven:
             return frozenset()
-        if awaits_protections(view, service.spec):  # COMPAT(0.10.0)
-            return frozenset()
         tasks = (task for node_id in node_ids for task in view.find(TASKS, "node_id", node_id))
         return frozenset(find_failing_nodes(service, tasks))
 
@@ -647,7 +642,7 @@ def _assign_tasks(
                 pending_reason="",
                 pending_causes=(),
                 volume_warning=warnings.get(task_id, ""),
-                hostname="" if awaits_protections(tx) else choose_hostname(tx, task, node),  # COMPAT(0.10.0)
+                hostname=choose_hostname(tx, task, node),
             )
             tx.update(TASKS, assigned)
         return skipped

@@ -13,7 +13,7 @@ from swarmpy.manager.stats.release_errors import ReleaseMonitor
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.workload.release_watch import Release, ReleaseWatch
 from swarmpy.model.workload.rollout_progress import is_update_open
 from swarmpy.util.clock import Clock
@@ -37,9 +37,6 @@ class ReleaseWatcher:
     async def judge(self) -> None:
         """Judge the latest requests, and store the watches that have changed."""
         view = self._store.view()
-        if cluster_level(view) < RELEASE_WATCHES.level:  # COMPAT(0.10.0): its managers lack the table
-            self._monitors.clear()
-            return
         releases: dict[str, tuple[Release, bool]] = {}
         changed = []
         for service_id in sorted({*self._monitors, *(watch.id for watch in view.all(RELEASE_WATCHES))}):

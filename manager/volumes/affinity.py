@@ -29,7 +29,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from swarmpy.manager.store.protections import awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_source, newest_first
@@ -132,8 +131,7 @@ def affinity_of(
     service = view.get(SERVICES, task.service_id)
     is_single = service is not None and has_one_slot(service)
     has_backups = service is not None and service.spec.backup is not None
-    is_protected = not awaits_protections(view)  # COMPAT(0.10.0)
-    spec = service.spec if service is not None and is_protected else None
+    spec = service.spec if service is not None else None
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
@@ -153,7 +151,7 @@ def affinity_of(
         return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
-        if claim.is_directory and not setting and not (claim.is_local and is_protected):
+        if claim.is_directory and not setting and not claim.is_local:
             return False  # the path may well be on a shared file system
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
         return claim in latest or is_single or is_per_slot(mounts[claim])

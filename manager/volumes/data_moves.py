@@ -8,7 +8,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
@@ -406,18 +405,14 @@ def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, vol
 
 def _split_warnings(view: StoreView, spec: ServiceSpec, on_one_node: Collection[str]) -> Iterator[str]:
     """Warn if replicas that write to the same data cannot be kept on one node. Spread ones have an issue instead."""
-    if occupies_node_ports(spec):
-        cause, fix = "each needs a node's ports to itself", "publish its ports in ingress mode, "
-    elif awaits_finalization(view):  # COMPAT(0.10.0)
-        cause, fix = "the upgrade is not finalized", "run `swarmpy swarm upgrade --finalize`, "
-    else:
+    if not occupies_node_ports(spec):
         return
     for source in common_mounts(spec, local_directories(view, spec)):
         if source not in on_one_node:
             yield (
-                f"several replicas write to the local {source_label(source)}, but {cause}, so replicas on different "
-                f"nodes see different files: {fix}use a volume on a file server, or set {SPREAD_EDIT} if the copies "
-                "may differ"
+                f"several replicas write to the local {source_label(source)}, but each needs a node's ports to "
+                "itself, so replicas on different nodes see different files: publish its ports in ingress mode, use a "
+                f"volume on a file server, or set {SPREAD_EDIT} if the copies may differ"
             )
 
 

@@ -29,7 +29,6 @@ from functools import cached_property
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.protections import awaits_finalization, awaits_protections
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
@@ -367,7 +366,7 @@ def volume_group(view: StoreView, version: ServiceVersion) -> VolumeGroup | None
     the other services, if it reads data that a removed service or a transfer has left in a volume, or if its replicas
     write to the same data.
     """
-    if not version.task.container.mounts or awaits_protections(view):  # COMPAT(0.10.0)
+    if not version.task.container.mounts:
         return None
     service = next(iter(view.find(SERVICES, "name", owner_name(version.name))), None)
     if service is None or service.spec.mode.kind.is_global:
@@ -432,8 +431,7 @@ def required_directories(view: StoreView, task: Task) -> list[VolumeClaim]:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or version.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
-    is_checked = bind_sources(version.task) and not awaits_protections(view)  # COMPAT(0.10.0)
-    claims = affinity_of(view, task, version).latest if is_checked else ()
+    claims = affinity_of(view, task, version).latest if bind_sources(version.task) else ()
     return [claim for claim in claims if claim.is_local is not None and not claim.is_released]
 
 
@@ -492,16 +490,15 @@ def _possible_sharers(view: StoreView, service: Service, source: str) -> Iterato
     if not source.startswith("/"):
         yield from ((other, source) for other in view.find(SERVICES, "volume", source))
         return
-    is_exact = awaits_finalization(view)  # COMPAT(0.10.0)
     for other in (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack):
-        paths = [path for path in bind_sources(other.spec.task) if _is_same_data(path, source, is_exact=is_exact)]
-        if paths and (is_exact or other is service or not are_kept_apart(service.spec, other.spec, view.all(NODES))):
+        paths = [path for path in bind_sources(other.spec.task) if _is_same_data(path, source)]
+        if paths and (other is service or not are_kept_apart(service.spec, other.spec, view.all(NODES))):
             yield from ((other, path) for path in shareable_volumes(other.spec, paths) if path in paths)
 
 
-def _is_same_data(source: str, other: str, *, is_exact: bool) -> bool:
+def _is_same_data(source: str, other: str) -> bool:
     is_system = is_system_path(source) or is_system_path(other)
-    return source == other or (not is_exact and not is_system and are_nested(source, other))
+    return source == other or (not is_system and are_nested(source, other))
 
 
 def _connected(
@@ -531,7 +528,7 @@ def _connected(
         seen.add(source)
         if is_remote(view, source):
             continue
-        names = {own_name for own in mounts if _is_same_data(own, source, is_exact=awaits_finalization(view))}
+        names = {own_name for own in mounts if _is_same_data(own, source)}
         for other, own in _possible_sharers(view, service, source):
             name, other_mount = other.name.casefold(), shareable_mounts(other.effective_spec.task, (own,))[own]
             if name != own_name and _can_join(other) and _is_same_volume(mount, other_mount):

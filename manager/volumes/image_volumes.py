@@ -8,12 +8,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.protections import awaits_finalization, awaits_protections
 from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
-from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.image_volumes import (
     MAX_IMAGE_VOLUMES,
@@ -32,12 +30,7 @@ _MAX_PATH_LENGTH: Final = 1024
 def gets_image_volumes(view: StoreView, version: ServiceVersion) -> bool:
     """Return whether nodes should report the volume paths that the image of a version declares."""
     owner = _owner(view, version)
-    return owner is not None and can_keep_volumes(owner.spec) and not _awaits_rules(view, owner)
-
-
-def _awaits_rules(view: StoreView, service: Service) -> bool:
-    """COMPAT(0.10.0): 0.8.0 gives image volumes only to the services of stacks, and not with Docker's defaults."""
-    return awaits_protections(view) if STACK_LABEL in service.spec.labels else awaits_finalization(view)
+    return owner is not None and can_keep_volumes(owner.spec)
 
 
 def record_image_volumes(node_id: str, task_id: str, paths: Collection[str], tx: Transaction) -> bool:
@@ -99,7 +92,7 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
     replacements therefore start on the same nodes, and the nodes move the files into the volumes.
     """
     paths = [path for path in engine_volumes(service.spec) if path not in service.image_volumes]
-    if not paths or _awaits_rules(tx, service):
+    if not paths:
         return service
     for key in sorted({task.service_version_id for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted}):
         if (version := tx.get(SERVICE_VERSIONS, key)) is not None:
@@ -111,8 +104,7 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
 def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
     """Yield the tasks that must be sent to their nodes again after `commit`.
 
-    Either their service version has gained mounts for the image's VOLUME paths, or their nodes must now start to report
-    those paths.
+    Either their service version has gained mounts for the image's VOLUME paths, or the feature level has risen.
     """
     service_ids = {
         change.after.service_id
@@ -121,7 +113,7 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
         and change.after is not None
         and (before.task, before.sent_directories) != (change.after.task, change.after.sent_directories)
     }
-    # COMPAT(0.10.0): the running tasks get the rules for data and health when those begin.
+    # COMPAT(0.11.0): the running tasks get the rules for data when the upgrade is finalized.
     for change in commit.changes_to(CLUSTERS):
         if change.before and change.after and change.before.feature_level < change.after.feature_level:
             service_ids.update(service.id for service in view.all(SERVICES))

@@ -10,7 +10,6 @@ from collections.abc import Collection, Iterator, Sequence
 from typing import Final
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NEWER_STATES, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import affinity_of
@@ -73,8 +72,6 @@ def outdated_claims(view: StoreView) -> Iterator[tuple[VolumeClaim, NewerState]]
 
 def check_all_compared(view: StoreView, uncompared: Sequence[str]) -> None:
     """Refuse to accept older state while the nodes with these names may have newer copies of a replica's data."""
-    if awaits_finalization(view):  # COMPAT(0.10.0): the client of 0.8.0 cannot override this
-        return
     if uncompared and any(claim.has_data for claim in view.all(VOLUME_CLAIMS)):
         names = ", ".join(uncompared[:_MAX_NODES_SHOWN]) + (" and more" if uncompared[_MAX_NODES_SHOWN:] else "")
         raise precondition(

@@ -16,7 +16,7 @@ import structlog
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
@@ -107,7 +107,7 @@ class VolumeClaimRecorder:
                 group.create_task(self._write())
                 group.create_task(self._sent_directories.run())
                 mark = partial(mark_remote_databases, self._store)
-                group.create_task(keep_watching("databases", self._store, mark, CLUSTERS, SERVICES, VOLUME_CLAIMS))
+                group.create_task(keep_watching("databases", self._store, mark, SERVICES, VOLUME_CLAIMS))
         finally:
             self._volumes.clear()
             self._running_tasks.clear()

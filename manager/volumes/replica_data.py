@@ -13,7 +13,6 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator
 
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by, newest_first
@@ -34,7 +33,7 @@ from swarmpy.model.workload.service import Service
 def gathered_mounts(view: StoreView, spec: ServiceSpec) -> dict[str, Mount]:
     """Return, by source, the mounts that keep all replicas of a service on one node. The spec need not be stored."""
     mounts = gathering_mounts(spec, local_directories(view, spec))
-    if not mounts or awaits_finalization(view):  # COMPAT(0.10.0)
+    if not mounts:
         return {}
     return {} if is_spread(view, spec) else {key: mount for key, mount in mounts.items() if not is_remote(view, key)}
 
@@ -49,7 +48,7 @@ def is_spread(view: StoreView, spec: ServiceSpec) -> bool:
 def split_data(view: StoreView, service: Service) -> list[VolumeClaim]:
     """Return a claim for each node on which running replicas write to their own copy of one common mount."""
     sources = common_mounts(service.spec, local_directories(view, service.spec))
-    if not sources or awaits_finalization(view):  # COMPAT(0.10.0)
+    if not sources:
         return []
     placed = {(task.slot, task.node_id) for task in view.find(TASKS, "service_id", service.id) if task.is_wanted}
     claims = [claim for claim in _counted_claims(view, service.spec, sources) if (claim.slot, claim.node_id) in placed]

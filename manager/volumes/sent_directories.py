@@ -13,10 +13,9 @@ from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.model import features
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, WRITABLE_ARCHIVE, archives, split_payload_id
 from swarmpy.model.spec.service_spec import FileReference
@@ -37,8 +36,6 @@ def record_sent_directories(
     Args:
         reports: the volumes of the connected nodes, by node id.
     """
-    if cluster_level(tx) < features.PROTECTIONS:  # COMPAT(0.10.0)
-        return service
     if not service.sent_directories and not archives(service.spec.task.container):
         return service
     tasks = [task for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted]

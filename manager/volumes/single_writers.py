@@ -1,7 +1,7 @@
 """The rules that give a well-known database with one replica only one writer.
 
     a second server would start       so
-    in an update or as a canary       `without_overlap` stores the spec with stop-first, and without a canary
+    in an update or as a canary       the API stores the spec with stop-first, and without a canary
     on another node, in a partition   `Service.has_remote_database` gives the service `at_most_one`
 
 The second row concerns only data on a file server, since a replica with local data waits for its node anyway. The
@@ -12,9 +12,8 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.protections import awaits_finalization
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, VOLUME_CLAIMS
+from swarmpy.manager.store.tables import SERVICES, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
@@ -30,14 +29,9 @@ from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import Service
 
 
-def without_overlap(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
-    """Return a single database's spec without the settings that start its next task beside the old one."""
-    return spec if awaits_finalization(view) else with_one_writer(spec)  # COMPAT(0.10.0)
-
-
-def overlap_notes(view: StoreView, spec: ServiceSpec) -> list[str]:
-    """Return a note if `without_overlap` changes a spec."""
-    return [] if without_overlap(view, spec) is spec else [one_writer_note(spec)]
+def overlap_notes(spec: ServiceSpec) -> list[str]:
+    """Return a note if `with_one_writer` changes a spec."""
+    return [] if with_one_writer(spec) is spec else [one_writer_note(spec)]
 
 
 def with_remote_database(view: StoreView, service: Service) -> Service:
@@ -48,12 +42,11 @@ def with_remote_database(view: StoreView, service: Service) -> Service:
         newest = {claim.source: claim for claim in reversed(claims)}
         remote = {source for source, claim in newest.items() if claim.is_known_remote or is_remote(view, source)}
         is_found = has_remote_database(service.effective_spec, remote)
-    is_found &= not awaits_finalization(view)  # COMPAT(0.10.0)
     return service if service.has_remote_database == is_found else replace(service, has_remote_database=is_found)
 
 
 async def mark_remote_databases(store: Store, watch: Watch) -> None:
-    """Keep `Service.has_remote_database` up to date. `watch` must cover the cluster, services and volume claims."""
+    """Keep `Service.has_remote_database` up to date. `watch` must cover services and volume claims."""
 
     def mark(tx: Transaction, service_id: str) -> None:
         if (service := tx.get(SERVICES, service_id)) and (marked := with_remote_database(tx, service)) is not service:
@@ -68,5 +61,3 @@ async def mark_remote_databases(store: Store, watch: Watch) -> None:
         names = {row.after.name.casefold() for commit in commits for row in commit.changes_to(SERVICES) if row.after}
         names.update(row.after.service for commit in commits for row in commit.changes_to(VOLUME_CLAIMS) if row.after)
         services = [service for name in sorted(names) for service in view.find(SERVICES, "name", name)]
-        if any(CLUSTERS in commit.tables for commit in commits):  # COMPAT(0.10.0): an upgrade may have been finalized
-            services = list(view.all(SERVICES))

@@ -54,24 +54,6 @@ class GroupReview:
                 f"{self._sharing(name)}, but {problem}, {_CONSEQUENCE}: {fix}; if that is intended, set {_OPT_OUT}",
             )
 
-    def warnings_before_finalization(self) -> Iterator[tuple[str, str]]:
-        """Yield (first service's name, warning) unless placement constraints keep the group on one node.
-
-        COMPAT(0.10.0): with Docker's defaults, the managers keep a group together only once the upgrade is finalized.
-        """
-        specs = self.group.specs
-        if colocation.are_kept_together(specs, colocation.available_nodes(self.nodes)):
-            return
-        fix = "have an admin finish the upgrade with `swarmpy swarm upgrade --finalize`"
-        if suitable := self._suitable_nodes():
-            edit = f"`deploy: {{placement: {{constraints: [{colocation.pin_constraint(suitable[0])}]}}}}`"
-            fix = f"add {edit} to each of them, or {fix}"
-        problem = "they can run on different nodes, and then see different files"
-        yield (
-            specs[0].name,
-            f"{self._sharing(specs[0].name)}, but {problem}: {fix}; if that is intended, set {_OPT_OUT}",
-        )
-
     def note(self) -> str:
         """Return the notice that several replicas of a service are put on one node; empty if none are."""
         specs = self.group.specs

@@ -37,16 +37,12 @@ def report_behaviors(listener: DeployListener, stack: str, behaviors: Sequence[S
 
 
 class StackBehavior:
-    """Describes how each service of a plan or a deploy handles its data, a node failure and an update.
-
-    COMPAT(0.10.0): it reports nothing until the swarm applies the rules that the table describes.
-    """
+    """Describes how each service of a plan or a deploy handles its data, a node failure and an update."""
 
     def __init__(
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
     ) -> None:
         self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
-        self._is_protected, self._is_finalized = request.is_protected, request.is_finalized
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
@@ -58,8 +54,6 @@ class StackBehavior:
 
     async def predict(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:
         """Return the behavior that each service of the files will have after these steps."""
-        if not self._is_protected:
-            return []
         self._nodes = await self._client.nodes.list()
         after = {service.name: service for service in existing}
         for step in steps:
@@ -81,8 +75,6 @@ class StackBehavior:
 
     async def corrections(self) -> list[ServiceBehavior]:
         """Return the corrected behavior of the services whose images have `VOLUME` paths that were not predicted."""
-        if not self._is_protected:
-            return []
         expected = {service.name: set(service.image_volumes) for service in self._expected}
         stored = await list_stack_services(self._client, self._stack)
         found = {
@@ -94,8 +86,6 @@ class StackBehavior:
         return self._changed(self._expected, stored) if found else []
 
     async def _spread_services(self, existing: Sequence[Service]) -> set[str]:
-        if not self._is_finalized:  # COMPAT(0.10.0)
-            return {service.name for service in (*existing, *self._expected)}
         sharing = (service for service in existing if gathering_mounts(service.spec, self._directories.local))
         return {name for name, node_ids in (await task_nodes(self._client, sharing)).items() if len(node_ids) > 1}
 
@@ -111,7 +101,7 @@ class StackBehavior:
             paths.update(unnamed_data_paths(spec.task, declared or ()))
         service = deployed or new_service(self._cluster, spec)
         service = msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)))
-        is_remote = service.has_remote_database or (self._is_finalized and has_remote_database(service.effective_spec))
+        is_remote = service.has_remote_database or has_remote_database(service.effective_spec)
         return msgspec.structs.replace(service, has_remote_database=is_remote and is_single_database(spec))
 
     def _describe(self, services: Sequence[Service]) -> dict[str, ServiceBehavior]:

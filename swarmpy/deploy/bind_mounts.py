@@ -78,9 +78,8 @@ async def _resolve_uploads(
     specs = {service.name: service.effective_spec for service in existing}
     builder = UploadBuilder(request.name, project, request.desired.services, found, specs, refusals)
     built = await asyncio.to_thread(builder.build, uploaded)
-    may_write = request.is_protected  # COMPAT(0.10.0): with Docker's defaults, 0.8.0 sends all files read-only
     for bind, upload in built:
-        for warning in upload_warnings(bind, upload.files, is_new=not planner.is_uploaded(bind), may_write=may_write):
+        for warning in upload_warnings(bind, upload.files):
             found.warn(bind.node, bind.path, warning)
         if upload.files.ignored:
             notes.warn(bind.node, bind.path, ignored_files_note(bind, upload.files, project.display(bind.source)))
@@ -88,7 +87,7 @@ async def _resolve_uploads(
         listener.warn(f"Warning: {warning}")
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
-    services = [with_uploads(service, built, may_write=may_write) for service in request.desired.services]
+    services = [with_uploads(service, built) for service in request.desired.services]
     return replace(request, desired=replace(request.desired, services=services), data=data)
 
 
@@ -146,8 +145,7 @@ class _MountPlanner:
         for bind in undecided:
             if self._is_in_project(bind):
                 decision = decide_project_path(bind, self._deployed[bind.service.spec.name], nodes, locations)
-                # COMPAT(0.10.0): with Docker's defaults, 0.8.0 keeps such a bind mount.
-                if decision.may_upload and self._request.is_protected and await self._can_send(bind):
+                if decision.may_upload and await self._can_send(bind):
                     decision = MountDecision(upload=True)
             else:
                 may_appear = self._request.detach or any(_may_create(other, bind) for other in binds)

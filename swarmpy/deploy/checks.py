@@ -14,7 +14,6 @@ from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
 from swarmpy.compose.plan import deploy_order
 from swarmpy.compose.protection import keep_protection
-from swarmpy.compose.pull_policy import PullPolicy
 from swarmpy.compose.refusals import deploy_error
 from swarmpy.compose.removals import find_removals, refuse_removals
 from swarmpy.compose.warning_format import format_warnings
@@ -28,9 +27,8 @@ from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
-from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels, without_node_preferences
+from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model import features
 from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
 
 if TYPE_CHECKING:
@@ -54,8 +52,6 @@ async def check_stack(
     Raises:
         SwarmError: the stack cannot be deployed.
     """
-    is_finalized = cluster.feature_level >= features.PROTECTIONS
-    request = replace(request, is_protected=not cluster.awaits_protections, is_finalized=is_finalized)
     name, found = request.name, StackDiagnostics()
     check_deploy_size(name, len(request.desired.services))
     existing = await list_stack_services(client, name)
@@ -65,9 +61,7 @@ async def check_stack(
     volumes = await plan_project_volumes(client, request, existing)
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
     request = await locate_directories(listener, client, request, existing)
-    request = without_second_writers(listener, request) if is_finalized else without_node_preferences(request)
-    if not request.is_protected:
-        request = _without_protections(request)
+    request = without_second_writers(listener, request)
     if not request.take_over:
         await check_first_use(client, request, existing, adoption)
     reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
@@ -105,21 +99,8 @@ async def _check_limits(
     check_deploy_size(request.name, len(services), size_bytes)
     routes = {service.name: service.spec.routes for service in existing}
     has_new_routes = any(service.spec.routes not in ((), routes.get(service.spec.name)) for service in services)
-    if has_new_routes and request.is_finalized:  # COMPAT(0.10.0): a manager of 0.8.0 lacks this check
+    if has_new_routes:
         await client.services.check_routes(request.name, [service.spec for service in deploy_order(services, deployed)])
-
-
-def _without_protections(request: DeployRequest) -> DeployRequest:
-    """Return the request without local directories, and with a default pull policy that follows every tag.
-
-    COMPAT(0.10.0): until the rules for data begin, a deploy writes the specs that 0.8.0 would.
-    """
-    services = [
-        replace(service, pull_policy=PullPolicy.ALWAYS) if service.pull_policy is PullPolicy.DEFAULT else service
-        for service in request.desired.services
-    ]
-    desired = replace(request.desired, services=services)
-    return replace(request, desired=desired, directories=frozenset(), empty_directories=frozenset())
 
 
 def _check_misplaced_keys(request: DeployRequest, existing: Sequence[Service]) -> list[StackDiagnostic]:

@@ -28,8 +28,7 @@ async def apply_compose_defaults(
         deployed = by_name[service.spec.name].spec if service.spec.name in by_name else None
         spec = with_restart_default(service, deployed) if cluster.spec.has_safe_defaults else service.spec
         if deployed is not None:
-            # COMPAT(0.10.0): until the rules for data begin, no image volume would take a legacy volume's place.
-            spec = keep_legacy_volumes(spec, deployed, nodes_decide=not cluster.awaits_protections)
+            spec = keep_legacy_volumes(spec, deployed)
         found.append(replace(service, spec=spec))
     return replace(stack, services=found)
 

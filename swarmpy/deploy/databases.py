@@ -64,16 +64,12 @@ def new_engine_volumes(deployed: Service | None, spec: ServiceSpec) -> list[str]
     return [path for path in engine_volumes(spec) if deployed is None or path not in deployed.image_volumes]
 
 
-def carried_paths(step: DeployStep, is_protected: bool) -> list[str]:
+def carried_paths(step: DeployStep) -> list[str]:
     """Return the paths whose files an update moves from the old tasks into new volumes. Those tasks must stop first."""
-    return (
-        [] if step.spec and step.spec.update.order is UpdateOrder.START_FIRST else _new_volume_paths(step, is_protected)
-    )
+    return [] if step.spec and step.spec.update.order is UpdateOrder.START_FIRST else _new_volume_paths(step)
 
 
-def _new_volume_paths(step: DeployStep, is_protected: bool) -> list[str]:
-    if not is_protected:  # COMPAT(0.10.0): the managers add no volumes yet
-        return []
+def _new_volume_paths(step: DeployStep) -> list[str]:
     if step.action is not DeployAction.UPDATE or not step.spec:
         return []
     old_mounts = step.service.spec.task.container.mounts if step.service else ()
@@ -88,9 +84,8 @@ class UnsavedDatabases:
     and the node keeps the old task's files.
     """
 
-    def __init__(self, listener: MessageListener, client: Client, stack: str, *, is_protected: bool) -> None:
+    def __init__(self, listener: MessageListener, client: Client, stack: str) -> None:
         self._listener, self._client, self._stack = listener, client, stack
-        self._is_protected = is_protected
         self._replaced: set[str] = set()
         self._before: Sequence[UnsavedDatabase] = ()
         self._lost: list[UnsavedDatabase] = []
@@ -102,9 +97,9 @@ class UnsavedDatabases:
             step.name for step in updates if step.service and step.spec and replaces_tasks(step.service.spec, step.spec)
         }
         self._before = await self._fetch()
-        carried = {step.name: tuple(f"{path}/" for path in carried_paths(step, self._is_protected)) for step in steps}
+        carried = {step.name: tuple(f"{path}/" for path in carried_paths(step)) for step in steps}
         for step in steps:
-            for path in () if carried[step.name] else _new_volume_paths(step, self._is_protected):
+            for path in () if carried[step.name] else _new_volume_paths(step):
                 self._listener.warn(
                     f"Warning: {step.name}: its new volume at {path} starts empty, since the new task starts before "
                     "the old one has saved; to carry the data over, make this update with `order: stop-first`"

@@ -51,7 +51,7 @@ async def locate_directories(
     labels: dict[str, dict[str, str]] = {service.spec.name: {} for service in services}
     for service in services:
         name = service.spec.name
-        paths = _gathering_paths(service, locations) if request.is_finalized else []  # COMPAT(0.10.0)
+        paths = _gathering_paths(service, locations)
         if paths:
             labels[name][LOCAL_PATHS_LABEL] = ",".join(paths)
         if node_ids := _start_nodes(service, nodes, locations, is_new=name not in deployed, is_gathered=bool(paths)):

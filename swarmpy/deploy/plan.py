@@ -100,14 +100,14 @@ async def plan_stack(
     report_removals(listener, services, existing, prune=prune)
     for warning in await data_warnings(client, steps):
         listener.warn(f"Warning: {warning}")
-    databases = UnsavedDatabases(listener, client, name, is_protected=checked.is_protected)
+    databases = UnsavedDatabases(listener, client, name)
     await databases.inspect_before(steps)
     databases.report_warnings()
     behaviors = await StackBehavior(client, cluster, checked, resolver).predict(steps, existing)
     names = {network.id: network.name for network in networks}
     changes = [
         *planned,
-        *(change for step in steps for change in _service_change(checked, step, names, show_values=show_values)),
+        *(change for step in steps for change in _service_change(step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
     return StackPlan(changes, steps, behaviors)
@@ -136,9 +136,7 @@ def _summary(steps: Sequence[DeployStep]) -> str:
     return f"Services: {', '.join([*parts, f'{count[DeployAction.KEEP] - exited} up to date'])}"
 
 
-def _service_change(
-    request: DeployRequest, step: DeployStep, networks: Mapping[str, str], *, show_values: bool
-) -> Iterator[PlannedChange]:
+def _service_change(step: DeployStep, networks: Mapping[str, str], *, show_values: bool) -> Iterator[PlannedChange]:
     match step:
         case DeployStep(DeployAction.CREATE, name, _, spec) if spec is not None:
             yield PlannedChange(step.action, "service", name, _describe_tasks(spec))
@@ -149,9 +147,7 @@ def _service_change(
         case DeployStep(DeployAction.UPDATE, name, service, spec) if service is not None and spec is not None:
             replaces = replaces_tasks(service.spec, spec)
             effect = "its tasks are replaced" if replaces else "its tasks keep running"
-            effect += "".join(
-                f", and {path} is carried over into a new volume" for path in carried_paths(step, request.is_protected)
-            )
+            effect += "".join(f", and {path} is carried over into a new volume" for path in carried_paths(step))
             keys = diff_specs(service.spec, spec, networks, hide_values=not show_values)
             yield PlannedChange(step.action, "service", name, effect, replaces, keys)
 

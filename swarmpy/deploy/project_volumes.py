@@ -150,8 +150,6 @@ class _VolumePlanner:
         outer = next(filter(self._has_volume, self._parents(source)), "")
         if not outer and (directory.content or not directory.writers):
             return None
-        if not outer and not self._request.is_protected:  # COMPAT(0.10.0): 0.8.0 would not keep a new volume mounted
-            return None
         if refusal := self._why_forgotten(directory) or ("" if outer else self._why_not_new(source)):
             self._plan.refusals[source] = refusal
             return None

@@ -131,7 +131,6 @@ class DeployRequest:
         take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
         directories: the bind mount sources that the checks have found to be directories on the nodes' own disks.
         empty_directories: the writable directories in which no responding node has files.
-        is_protected: the checks have found that the swarm applies the rules for data and health.
     """
 
     name: str
@@ -159,8 +158,6 @@ class DeployRequest:
     take_over: Callable[[Client], Awaitable[None]] | None = None
     directories: frozenset[str] = frozenset()
     empty_directories: frozenset[str] = frozenset()
-    is_protected: bool = True  # COMPAT(0.10.0): see `Cluster.awaits_protections`
-    is_finalized: bool = True  # COMPAT(0.10.0): no upgrade from 0.8.0 is under way
 
 
 async def read_request(

@@ -62,9 +62,7 @@ class DeployRunner:
 
     @cached_property
     def _databases(self) -> UnsavedDatabases:
-        return UnsavedDatabases(
-            self._listener, self._client, self._request.name, is_protected=self._request.is_protected
-        )
+        return UnsavedDatabases(self._listener, self._client, self._request.name)
 
     async def run(self) -> DeploySummary:
         listener, client, cluster = self._listener, self._client, self._cluster

@@ -12,7 +12,6 @@ import msgspec
 from swarmpy.client import TaskFilter
 from swarmpy.compose.shared_volumes import GroupReview, global_readers
 from swarmpy.deploy.state import task_nodes
-from swarmpy.model.cluster.constraints import spread_key
 from swarmpy.model.deploys.adoption import SurveyQuery
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.shared_volumes import (
@@ -57,15 +56,14 @@ async def check_shared_volumes(
     Args:
         services: the stack's services, with their specs as the managers would store them.
     """
-    specs, is_protected = [service.spec for service in services], request.is_protected
+    specs = [service.spec for service in services]
     directories = await _shared_directories(client, request, specs, existing)
     readers = list(global_readers(specs))
     if not readers and not sharing_services(specs, directories):
         return {}
     nodes = await client.nodes.list()
-    groups = sharing_services(specs, directories, nodes if request.is_finalized else ())
-    if request.is_finalized:  # COMPAT(0.10.0)
-        await _refuse_split_volumes(client, request, services, existing, nodes, found)
+    groups = sharing_services(specs, directories, nodes)
+    await _refuse_split_volumes(client, request, services, existing, nodes, found)
     available = colocation.available_nodes(nodes)
     warnings = [
         (reader.name, text)
@@ -77,12 +75,11 @@ async def check_shared_volumes(
     for group in groups:
         placed = await task_nodes(client, _deployed_members(group, existing))
         review = GroupReview(group, nodes, placed, reserved)
-        problems = list(review.warnings() if is_protected else review.warnings_before_finalization())
+        problems = list(review.warnings())
         warnings += problems if len(nodes) > 1 else ()
-        if is_protected:  # COMPAT(0.10.0): with Docker's defaults, 0.8.0 writes no labels
-            labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
-            if not problems and _is_new(group, existing) and (note := review.note()):
-                listener.warn(f"Note: {note}")
+        labels |= dict.fromkeys((spec.name for spec in group.specs), review.labels())
+        if not problems and _is_new(group, existing) and (note := review.note()):
+            listener.warn(f"Note: {note}")
     by_name = {service.spec.name: service for service in services}
     for name, message in warnings:
         if (node := by_name[name].node) is not None:
@@ -100,21 +97,6 @@ def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) 
         return replace(service, spec=msgspec.structs.replace(service.spec, labels=merged))
 
     return replace(stack, services=[labeled(service) for service in stack.services])
-
-
-def without_node_preferences(request: DeployRequest) -> DeployRequest:
-    """Return the request without `spread: node.id` and `spread: node.hostname`.
-
-    COMPAT(0.10.0): the client of 0.8.0 drops these preferences, and its managers would replace the tasks for them.
-    """
-
-    def stripped(service: StackService) -> StackService:
-        task = service.spec.task
-        preferences = tuple(filter(spread_key, task.placement.preferences))
-        task = msgspec.structs.replace(task, placement=msgspec.structs.replace(task.placement, preferences=preferences))
-        return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
-
-    return replace(request, desired=replace(request.desired, services=list(map(stripped, request.desired.services))))
 
 
 async def _refuse_split_volumes(
@@ -149,10 +131,7 @@ async def _shared_directories(
     directories = request.directories
     mounts = [shareable_mounts(spec.task, directories) for spec in specs if not spec.mode.kind.is_global]
     written = {path for own in mounts for path, mount in own.items() if path in directories and not mount.read_only}
-    if request.is_finalized:
-        written = {path for path in directories if any(are_nested(path, other) for other in written)}
-    else:  # COMPAT(0.10.0)
-        written = {path for path in written if sum(path in own for own in mounts) > 1}
+    written = {path for path in directories if any(are_nested(path, other) for other in written)}
     for service in existing:
         if peak_tasks(service.spec) > 1 and not written.isdisjoint(shareable_volumes(service.spec, written)):
             tasks = await client.tasks.list(TaskFilter(service_ids=(service.id,)))

@@ -77,24 +77,22 @@ def legacy_volumes(spec: ServiceSpec) -> dict[str, Mount]:
     return {path: mount for path, mount in mounts if mount.source == volume_name(stack, spec.name, path)}
 
 
-def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec, *, nodes_decide: bool) -> ServiceSpec:
+def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec:
     """Return the spec with the legacy volumes of the deployed service, so that a deploy restarts nothing.
 
     If the image changes, legacy volumes that hold no lasting data, such as those for temporary files, are dropped.
 
     No legacy volume is kept in two cases:
     - The service has several replicas, which would share the volume.
-    - The service is backed up by a dump, which allows only one named volume, and `nodes_decide` is set. That flag means
-      that the nodes report `VOLUME` paths, so the managers provide the same volumes without an entry in the spec.
+    - The service is backed up by a dump, which allows only one named volume. The managers provide
+      the same volumes without an entry in the spec.
     """
     has_dump = spec.backup is not None and spec.backup.mode is BackupMode.DUMP
-    if not is_single_replica(spec) or (has_dump and nodes_decide):
+    if not is_single_replica(spec) or has_dump:
         return spec
     paths = set(inherited_paths(spec, legacy_volumes(deployed)))
     if spec.task.container.image != deployed.task.container.image:
-        paths = {path for path in paths if not is_scratch(path)} - (
-            uncovering_paths(spec.task) if nodes_decide else set()
-        )
+        paths = {path for path in paths if not is_scratch(path)} - uncovering_paths(spec.task)
     mounted = with_image_volumes(spec, paths)
     return spec if mounted is spec else replace(spec, task=for_one_replica(mounted.task, 1))
 

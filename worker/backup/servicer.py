@@ -55,10 +55,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
         run_id, clock_error_s = new_id(os.urandom), self._clock.now() - request.now
         (api, volumes), policy = await self._apis(), from_proto(request.policy, BackupPolicy)
-        # COMPAT(0.10.0): a leader of 0.8.0 sends no sources.
-        sources = [from_proto(source, BackupSource) for source in request.sources] or [
-            BackupSource(path=access.volume, is_dumped=bool(policy.dump_command)) for access in request.repositories
-        ]
+        sources = [from_proto(source, BackupSource) for source in request.sources]
         async with AsyncExitStack() as stack:
             repositories = {
                 source: await stack.enter_async_context(self._open(repository, run_id, clock_error_s))

@@ -38,9 +38,7 @@ def _with_new_defaults(spec: ClusterSpec) -> ClusterSpec:
     return spec
 
 
-def _mesh_status(spec: ClusterSpec, advertise_addr: str, feature_level: int, *, is_declined: bool) -> MeshStatus:
-    if feature_level < features.MESH_CHOICE:
-        return MeshStatus()
+def _mesh_status(spec: ClusterSpec, advertise_addr: str, *, is_declined: bool) -> MeshStatus:
     if spec.mesh is None:
         return MeshStatus(is_declined=is_declined)
     host = parse_address(advertise_addr, "the advertised address").host
@@ -79,7 +77,7 @@ def create_cluster_state(
         join_tokens=JoinTokens(worker=new_token(digest, random_bytes), manager=new_token(digest, random_bytes)),
         feature_level=feature_level,
         unlock_key=new_unlock_key(random_bytes) if spec.autolock else "",
-        mesh_status=_mesh_status(spec, advertise_addr, feature_level, is_declined=declines_mesh),
+        mesh_status=_mesh_status(spec, advertise_addr, is_declined=declines_mesh),
     )
     node = Node(
         id=name.node_id,

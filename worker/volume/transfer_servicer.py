@@ -106,8 +106,7 @@ class VolumeDataServicer(transfers_pb2_grpc.VolumeDataServicer):
             await staging.invalidate(message.changed_paths)
 
         async def relay(data: bytes) -> None:
-            # COMPAT(0.10.0): a sender of 0.8.0 refuses a receiver that does not set `is_version_checked`.
-            await context.write(pb.RsyncMessage(data=data, is_version_checked=True))
+            await context.write(pb.RsyncMessage(data=data))
 
         async with self._dialer.connect(transfer_id, offer) as direct:
             if direct is None:

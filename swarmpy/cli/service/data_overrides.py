@@ -66,9 +66,6 @@ def acknowledge(session: Session, refs: Sequence[str]) -> int:
 
     Nothing is copied, and the tasks stay where they are. Files that later tasks write at the same paths are not
     reported again. Nodes may delete the older of the service's present rescued volumes.
-
-    If the issue `rules_changed` lists the service, the command only takes the service off that list. Run it again to
-    acknowledge data.
     """
 
     async def acknowledge_one(client: Client, ref: str) -> None:

@@ -87,11 +87,9 @@ async def _keep_docker_defaults(session: Session, client: Client) -> None:
     The defaults decide only an omitted update order, failure action and restart policy.
     """
     cluster = (await client.cluster.get()).cluster
-    switched = msgspec.structs.replace(cluster, spec=msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER))
-    # COMPAT(0.10.0): before an upgrade is finalized, the switch would also turn off the rules for data and health.
-    if switched == cluster or switched.awaits_protections:
+    if (spec := msgspec.structs.replace(cluster.spec, defaults=Defaults.DOCKER)) == cluster.spec:
         return
-    await client.cluster.update(cluster, switched.spec)
+    await client.cluster.update(cluster, spec)
     session.echo(
         "Keeping Docker's defaults for an omitted update order, failure action and restart policy; to change them, "
         "run `swarmpy swarm update --defaults safe`"

@@ -37,7 +37,7 @@ COLUMNS: Final = {"NODE": "Node", "STEP": "Step", "FROM": "From", "TO": "To", "M
 EPILOG: Final = """\b
 Examples:
   swarmpy swarm upgrade --assemble           to this CLI's release
-  swarmpy swarm upgrade swarmpy-0.9.0-linux-x86_64.tar.gz
+  swarmpy swarm upgrade swarmpy-0.10.0-linux-x86_64.tar.gz
   swarmpy swarm upgrade                      show the progress
   swarmpy swarm upgrade --finalize
 """
@@ -76,8 +76,6 @@ def upgrade(
     if starts:
         found, own_snapshot = _start(session, _releases(session, paths), snapshot, yes=flags["yes"])
     elif actions:
-        if actions[0] is UpgradeAction.FINALIZE:
-            _show_protection_changes(session)
         found, own_snapshot = session.run(lambda client: client.upgrades.control(actions[0])), None
     else:
         _show(session, as_json=as_json)
@@ -163,8 +161,6 @@ def _start(
     session.run(lambda client: client.upgrades.check(archives, unlock_key=unlock_key))
     own_snapshot = None
     if is_new:
-        if not _is_first_step(releases):
-            _show_protection_changes(session)
         confirm_resets(session, yes=yes)
         nodes = session.run(lambda client: client.nodes.list())
         session.run(lambda client: client.upgrades.check_space(archives, nodes))
@@ -260,15 +256,6 @@ def _show(session: Session, *, as_json: bool) -> None:
         session.echo(f"Note: {steps}")
     elif found is None:
         session.echo("There has been no upgrade. Start one with `swarmpy swarm upgrade --assemble`.")
-    elif found.state is UpgradeState.UPGRADED:
-        _show_protection_changes(session)
-
-
-def _show_protection_changes(session: Session) -> None:
-    from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
-
-    for line in session.run(describe_protection_changes):
-        session.echo(line)
 
 
 def _document(found: Upgrade | None) -> dict[str, Any]:

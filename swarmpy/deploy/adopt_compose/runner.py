@@ -268,8 +268,4 @@ async def _check_swarm(client: Client) -> Cluster:
         raise SwarmError(Code.PERMISSION_DENIED, "--adopt stops containers outside the swarm: ask an admin to run it")
     cluster = (await client.cluster.get()).cluster
     require_current_managers(cluster.feature_level)
-    if cluster.awaits_protections:  # COMPAT(0.10.0): the managers would not yet mount the copied image volumes
-        raise precondition(
-            "with Docker's defaults, --adopt needs a finished upgrade: run `swarmpy swarm upgrade --finalize`"
-        )
     return cluster

@@ -178,16 +178,9 @@ def _summarize(relative: str, files: SourceFiles) -> str:
     return f"{relative} ({count} {'tracked ' if files.is_tracked else ''}file{'' if count == 1 else 's'})"
 
 
-def upload_warnings(bind: BindMount, files: SourceFiles, *, is_new: bool, may_write: bool) -> list[str]:
-    """Return warnings about how an upload differs from the bind mount that Compose would make.
-
-    `may_write` is whether the swarm gives tasks writable copies of uploads.
-    """
+def upload_warnings(bind: BindMount, files: SourceFiles) -> list[str]:
+    """Return warnings about how an upload differs from the bind mount that Compose would make."""
     warnings = list(files.remarks)
-    if is_new and files.is_directory and not bind.mount.read_only and not may_write:
-        warnings.append(
-            f"is sent and mounted read-only: if the service writes below {bind.target}, mount a volume there"
-        )
     has_env_file = bind.service.node is not None and "env_file" in bind.service.node.mapping
     if missing := [printable(path) for path in files.untracked if not (path == ".env" and has_env_file)]:
         warnings.append(
@@ -203,14 +196,8 @@ def ignored_files_note(bind: BindMount, files: SourceFiles, relative: str) -> st
     return f"is sent without {abbreviate(names)}, which Git ignores: to send such a path, add {entry}"
 
 
-def with_uploads(
-    service: StackService, built: Collection[tuple[BindMount, Upload]], *, may_write: bool
-) -> StackService:
-    """Return the service with each uploaded bind mount replaced by the secrets that hold an archive of its files.
-
-    Args:
-        may_write: whether the swarm can give tasks a writable copy of the files. If not, all uploads are read-only.
-    """
+def with_uploads(service: StackService, built: Collection[tuple[BindMount, Upload]]) -> StackService:
+    """Return the service with each uploaded bind mount replaced by the secrets that hold an archive of its files."""
     uploads = {bind.key: (bind, upload) for bind, upload in built if bind.service.short == service.short}
     if not uploads:
         return service
@@ -224,7 +211,7 @@ def with_uploads(
             mounts.append(mount)
             continue
         bind, upload = uploads[key]
-        mode = WRITABLE_ARCHIVE if may_write and not bind.mount.read_only else READ_ONLY_ARCHIVE
+        mode = READ_ONLY_ARCHIVE if bind.mount.read_only else WRITABLE_ARCHIVE
         for part_number, part in enumerate(upload.parts, 1):
             source_keys[f"task.container.secrets[{len(secrets)}]"] = key
             secrets.append(FileReference(part.name, bind.target, mode=mode, archive_part=part_number))

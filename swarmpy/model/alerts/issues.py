@@ -75,7 +75,6 @@ class Condition(enum.StrEnum):
     CONTROL_LOOP_AWAITED = "control_loop_awaited"
     BACKGROUND_WORK_FAILED = "background_work_failed"
     UPGRADE_PAUSED = "upgrade_paused"
-    RULES_CHANGED = "rules_changed"
     REBOOT_STUCK = "reboot_stuck"
     OPERATION_WAITING = "operation_waiting"
     MESH_FAILED = "mesh_failed"

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.deploys.renames import is_per_service
 from swarmpy.model.old_formats import legacy_volumes
-from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, archive_digest, archives, mounted_files, writable_archives
+from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, VolumeAffinity, enum_name
 from swarmpy.model.storage.engines import is_scratch
@@ -78,7 +78,7 @@ def replaced_mounts(before: ServiceSpec, spec: ServiceSpec, service_id: str = ""
             continue
         # Readers and jobs follow the service that owns the data, except when a moved file changes what they mount.
         is_follower = old.type is MountType.VOLUME and new.is_from_project
-        if (old in written or is_follower) and not _is_deliberate(before, spec, old, new):
+        if (old in written or is_follower) and not _is_deliberate(before, old, new):
             yield old, new
 
 
@@ -86,25 +86,8 @@ def has_disposable_data(spec: ServiceSpec) -> bool:
     return spec.task.placement.volume_affinity in (VolumeAffinity.PREFER, VolumeAffinity.NONE)
 
 
-def is_read_only_by_default(spec: ServiceSpec, target: str, path: str) -> bool:
-    """Return whether the project's `path` is sent to `target` as read-only, although its mount has no `:ro`.
-
-    COMPAT(0.10.0): the client of 0.8.0 does that in a swarm with Docker's defaults. Only the secret's name shows it.
-    """
-    container = spec.task.container
-    others = (*(normalize_path(mount.target) for mount in container.mounts), *dict(mounted_files(container)))
-    hidden = {other.removeprefix(f"{target}/") for other in others if other.startswith(f"{target}/")}
-    digest = archive_digest(spec.labels.get(STACK_LABEL, ""), path, hidden, read_only=False)
-    part = archives(container)[target][0]
-    return part.mode == READ_ONLY_ARCHIVE and part.source.rpartition(".")[0].endswith(f"-{digest}")
-
-
-def _is_deliberate(before: ServiceSpec, spec: ServiceSpec, old: Mount, new: Storage) -> bool:
+def _is_deliberate(before: ServiceSpec, old: Mount, new: Storage) -> bool:
     if new.mount is None:
-        if path := old.labels.get(PROJECT_PATH_LABEL):  # COMPAT(0.10.0)
-            source = "/".join(filter(None, (path, old.options.get("subpath"))))
-            if is_read_only_by_default(spec, new.target, source):
-                return False
         is_undeclared = PROJECT_PATH_LABEL in old.labels or old in legacy_volumes(before).values()
         return new.read_only and not old.read_only and (old.type is MountType.BIND or is_undeclared)
     if new.mount.type is not MountType.VOLUME or node_directory(new.mount):

@@ -107,7 +107,6 @@ class Omission(enum.StrEnum):
     FILE_SERVER = "file server"
     DRIVER = "driver or device"
     UNTIL_DEPLOY = "until its next deploy"
-    OLD_NODE = "until its node is upgraded"  # COMPAT(0.10.0)
     TOO_LARGE = "too large"
     MISSING = "missing"
 

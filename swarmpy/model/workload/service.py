@@ -368,14 +368,11 @@ class Service(Model, frozen=True):
         """The results of all of a job's ended runs, including those that have left its history."""
         return summarize_runs(self.earlier_runs, self.runs)
 
-    def with_runs(self, runs: tuple[Run, ...], *, summarizes: bool) -> Self:
-        """Return the job with a new history. With `summarizes`, runs that leave it are added to `earlier_runs`.
-
-        COMPAT(0.10.0): `summarizes` is false while a manager of 0.8.0 may lead.
-        """
+    def with_runs(self, runs: tuple[Run, ...]) -> Self:
+        """Return the job with a new history. Runs that leave it are added to `earlier_runs`."""
         kept = {run.iteration for run in runs}
         ended = (replace(run, state=RunState.REPLACED) if run.is_active else run for run in self.runs)
-        dropped = (run for run in ended if summarizes and run.iteration not in kept)
+        dropped = (run for run in ended if run.iteration not in kept)
         return replace(self, runs=runs, earlier_runs=summarize_runs(self.earlier_runs, dropped))
 
     def run(self, iteration: int) -> Run | None:

@@ -12,33 +12,28 @@ from swarmpy.manager.api.tunnels.volume_calls import STACK_VOLUME_CALLS, authori
 from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.features import LAST_RELEASE
-from tests.support.store import running_store
 
 DEPLOYER = Principal("ci", (Grant(Role.DEPLOYER, ("shop",)), Grant(Role.OPERATOR, ("blog",))))
 
 
-async def authorize(method: str, stack: str, release: str = __version__) -> StackVolumeRequest:
+def authorize(method: str, stack: str, release: str = __version__) -> StackVolumeRequest:
     request = StackVolumeRequest(stack=stack, name="db", name_prefix="d").SerializeToString()
     node = Node(id="n", description=NodeDescription(engine_version=release))
-    async with running_store() as store:
-        with acting_as(DEPLOYER):
-            try:
-                return StackVolumeRequest.FromString(authorize_stack_volume_call(method, request, node))
-            except SwarmError as error:
-                refusal = error  # raised outside the store's task group
-    raise refusal
+    with acting_as(DEPLOYER):
+        return StackVolumeRequest.FromString(authorize_stack_volume_call(method, request, node))
 
 
 @pytest.mark.parametrize("method", STACK_VOLUME_CALLS)
-async def test_a_deployer_gets_only_the_volumes_of_its_stack(method: str) -> None:
-    assert await authorize(method, "shop") == StackVolumeRequest(stack="shop", name="db", name_prefix="shop_")
+def test_a_deployer_gets_only_the_volumes_of_its_stack(method: str) -> None:
+    assert authorize(method, "shop") == StackVolumeRequest(stack="shop", name="db", name_prefix="shop_")
     for stack in ("blog", "shop_eu", ""):
         with pytest.raises(SwarmError, match="needs the deployer role"):
-            await authorize(method, stack)
+            authorize(method, stack)
 
 
-async def test_a_deployer_removes_nothing_on_a_node_that_would_not_set_it_aside() -> None:
+def test_a_deployer_removes_nothing_on_a_node_that_would_not_set_it_aside() -> None:
     listing, removal = STACK_VOLUME_CALLS
-    assert (await authorize(listing, "shop", LAST_RELEASE)).stack == "shop"
+    assert authorize(listing, "shop", "0.8.0").stack == "shop"
     with pytest.raises(SwarmError, match="would delete volume db for good"):
-        await authorize(removal, "shop", LAST_RELEASE)
+        authorize(removal, "shop", "0.8.0")
+    assert authorize(removal, "shop", LAST_RELEASE).stack == "shop"

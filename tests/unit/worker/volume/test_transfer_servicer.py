@@ -97,7 +97,6 @@ async def test_zeros_become_holes_only_if_the_volume_has_a_sparse_file(
 
 async def test_sender_accepts_the_responses_of_a_receiver(servicer: VolumeDataServicer, rsync: Path) -> None:
     sent, responses = Responses(), await receive(servicer)
-    assert responses[0].is_version_checked  # COMPAT(0.10.0): a sender of 0.8.0 requires it
     await servicer.Send(stream(BEGIN, *responses), sent)
     assert b"--daemon" in b"".join(message.data for message in sent)
 

@@ -3,7 +3,6 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.cli.swarm.upgrade_notes import describe_protection_changes
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
@@ -84,17 +83,3 @@ async def test_a_plan_and_a_command_refuse_to_scale_a_database(shop):
     shop.write(others=database % 2)
     for line in (PLAN, "service scale -d shop_db=2"):
         assert "is a database with its data in volume shop_db" in await shop.run(line, status=1)
-
-
-async def test_an_upgrade_lists_the_services_that_will_wait(shop):
-    await prepare(shop, level=features.LAST_LEVEL, defaults=Defaults.DOCKER)
-    shop.write("/srv/up:/a", others=f"{READER}\n  files: {{image: files, volumes: ['/mnt/nfs:/a']}}")
-    await shop.run()
-    for name in ("shop_web", "shop_files"):
-        await run_on(shop, name, "a")
-    _, *listed, opt_out, _ = await describe_protection_changes(shop.api.admin)
-    assert [(line.split()[0], line.split()[-1]) for line in listed] == [
-        ("shop_nginx", "/srv/up"),
-        ("shop_web", "/srv/up"),
-    ]
-    assert "volume_affinity" in opt_out

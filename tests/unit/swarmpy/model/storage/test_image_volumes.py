@@ -98,5 +98,5 @@ def test_only_data_changes_the_safe_defaults(paths, policy):
 )
 def test_volume_of_release_0_5_stays_in_the_spec_unless_it_is_in_the_way(keys, is_kept):
     deployed = replace(spec_of(), task=for_one_replica(with_image_volumes(spec_of(), [DATA]).task, 1))
-    kept = keep_legacy_volumes(spec_of(keys), deployed, nodes_decide=True)
+    kept = keep_legacy_volumes(spec_of(keys), deployed)
     assert any(mount.source == "s_a-data-65f05c3f" for mount in kept.task.container.mounts) is is_kept
