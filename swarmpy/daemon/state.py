@@ -53,8 +53,7 @@ class StateDirectory:
 
     def clear_run_directory(self) -> None:
         """Clear what a previous boot left in `run/`: PID files, sockets and containerd's runtime state."""
-        run = os.path.join(self.path, "run")
-        _clear(run, os.stat(run).st_dev)
+        _clear(os.path.join(self.path, "run"))
 
     def close(self) -> None:
         """Release the lock."""
@@ -91,16 +90,17 @@ def open_state(path: str) -> StateDirectory:
         raise
 
 
-def _clear(directory: str, device: int) -> None:
-    """Empty a directory as far as possible, skipping file systems mounted below it."""
+def _clear(directory: str) -> None:
+    """Empty a directory as far as possible, without entering what is mounted below it."""
     with os.scandir(directory) as entries:
         for entry in entries:
-            with contextlib.suppress(OSError):
-                if not entry.is_dir(follow_symlinks=False):
-                    os.unlink(entry.path)
-                elif entry.stat(follow_symlinks=False).st_dev == device:
-                    _clear(entry.path, device)
-                    os.rmdir(entry.path)
+            try:
+                (os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink)(entry.path)
+            except OSError as error:
+                if error.errno == errno.ENOTEMPTY:  # a mount point gives EBUSY instead, even that of a bind mount
+                    with contextlib.suppress(OSError):
+                        _clear(entry.path)
+                        os.rmdir(entry.path)
 
 
 def _lock(path: str) -> int:

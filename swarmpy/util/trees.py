@@ -56,7 +56,7 @@ def iter_names(directory: Path | int) -> Iterator[str]:
 
 
 def remove_tree(directory: Path, on_error: OnError = raise_error) -> None:
-    """Delete a directory, if it exists, with all that it contains."""
+    """Delete a directory, if it exists, with all that it contains. What is mounted there stays, and is an error."""
     remove_contents(directory, on_error)
     try:
         directory.rmdir()
@@ -66,11 +66,14 @@ def remove_tree(directory: Path, on_error: OnError = raise_error) -> None:
         on_error(directory, error)
 
 
-def remove_contents(directory: Path, on_error: OnError = raise_error) -> None:
+def remove_contents(
+    directory: Path, on_error: OnError = raise_error, select: Callable[[os.DirEntry[str]], bool] = lambda _: True
+) -> None:
     def remove(parent: int, entry: os.DirEntry[str]) -> None:
-        (os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink)(entry.name, dir_fd=parent)
+        if select(entry):
+            (os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink)(entry.name, dir_fd=parent)
 
-    walk(directory, remove, on_error)
+    walk(directory, remove, on_error, enters_mounts=False)
 
 
 def disk_usage_bytes(directory: Path) -> int:
@@ -92,7 +95,16 @@ def measure_tree(directory: Path) -> tuple[int, int]:
     return total, entries
 
 
-def walk(directory: Path, visit: Visit, on_error: OnError) -> None:
+def _is_mount_root(descriptor: int) -> bool:
+    """Return whether an open directory is on another mount than its parent. `st_dev` would miss a bind mount."""
+    try:
+        os.rename(".", "../.", src_dir_fd=descriptor, dst_dir_fd=descriptor)  # always fails, but compares mounts first
+    except OSError as error:
+        return error.errno == errno.EXDEV
+    return False
+
+
+def walk(directory: Path, visit: Visit, on_error: OnError, *, enters_mounts: bool = True) -> None:
     """Visit all entries below a directory, each subdirectory after its contents.
 
     No symbolic link is followed, even if a container puts one in a directory's place meanwhile.
@@ -105,6 +117,8 @@ def walk(directory: Path, visit: Visit, on_error: OnError) -> None:
         with ExitStack() as opened:
             descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
             opened.callback(os.close, descriptor)
+            if not enters_mounts and _is_mount_root(descriptor):
+                raise OSError(errno.EBUSY, "a file system is mounted there", name)
             entries = opened.enter_context(os.scandir(descriptor))
             levels.append(_Level(name, entry, descriptor, entries, opened.pop_all()))
 

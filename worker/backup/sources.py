@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import os
-import shutil
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -25,6 +24,7 @@ from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.model.storage.mounts import is_system_path, node_directory
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.util.trees import remove_tree
 from swarmpy.worker.backup.confine import confined_to, local_mounts_below
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.standalone.api import ContainerApi
@@ -117,7 +117,7 @@ def _open_directory(
     for other in home.parent.iterdir():
         with contextlib.suppress(FileNotFoundError):  # another backup is removing it
             if other.stat().st_mtime < time.time() - _MAX_IDLE_S:
-                shutil.rmtree(other)
+                remove_tree(other)
     return LocalSource(source.path, data, home, exclude)
 
 

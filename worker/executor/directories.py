@@ -7,14 +7,11 @@ import os
 from pathlib import Path
 from typing import Final
 
-import structlog
-
 from swarmpy.errors import Code, SwarmError
-from swarmpy.util.trees import remove_tree
 from swarmpy.worker.logs.fifos import run_directory
+from swarmpy.worker.volume.user_files import OWNER_REMOVED, remove_user_files
 
 _REMOVED_PREFIX: Final = ".removed-"
-_log = structlog.get_logger()
 
 
 class TaskDirectories:
@@ -56,7 +53,7 @@ class TaskDirectories:
     def remove(self, task_id: str) -> None:
         """Delete a task's directory and FIFOs. Entries that cannot be deleted are logged and left."""
         self._remove_fifos(task_id)
-        remove_tree(self.task_dir(task_id), _log_removal_error)
+        remove_user_files(OWNER_REMOVED, [self.task_dir(task_id)])
 
     def rename_for_removal(self, task_id: str) -> str:
         """Rename a task's directory for later removal, and return the new name.
@@ -71,7 +68,7 @@ class TaskDirectories:
 
     def _remove_fifos(self, task_id: str) -> None:
         """Call this while the task's directory exists, since a sweep finds leftovers only through that."""
-        remove_tree(run_directory(self.task_dir(task_id)), _log_removal_error)
+        remove_user_files(OWNER_REMOVED, [run_directory(self.task_dir(task_id))])
 
     def list_names(self) -> list[str]:
         """Return the IDs of all tasks that have a directory, and the names of directories awaiting removal."""
@@ -83,7 +80,3 @@ def disk_error(path: Path, error: OSError) -> SwarmError:
     return SwarmError(
         Code.RESOURCE_EXHAUSTED, f"cannot write {path}: {error.strerror or error}; free space or repair the disk"
     )
-
-
-def _log_removal_error(path: Path, error: OSError) -> None:
-    _log.warning("task_file_removal_failed", path=str(path), error=error.strerror)

@@ -31,6 +31,7 @@ from swarmpy.worker.containerd.types import Process, ProcessStatus
 from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 from swarmpy.worker.volume.plugins.records import PluginVolumeRecordStore
 from swarmpy.worker.volume.store import Volume, VolumeStore
+from swarmpy.worker.volume.user_files import OWNER_REMOVED, RemovalReason
 from swarmpy.worker.volume.users import VolumeUsageReader
 
 if TYPE_CHECKING:
@@ -247,7 +248,13 @@ class VolumeCatalog:
         return await asyncio.to_thread(self.local.set_options, found.name, wanted.options)
 
     async def remove(
-        self, name: str, *, ignoring: Collection[str] = (), force: bool = False, gives_up_data: bool = True
+        self,
+        name: str,
+        *,
+        ignoring: Collection[str] = (),
+        force: bool = False,
+        gives_up_data: bool = True,
+        reason: RemovalReason = OWNER_REMOVED,
     ) -> None:
         """Delete a volume with its data.
 
@@ -275,7 +282,7 @@ class VolumeCatalog:
                 await self.drivers.get(found.volume.driver).remove(name)
                 await asyncio.to_thread(self.records.remove, name)
             else:
-                await run_tree_operation(partial(self.local.remove, name, gives_up_data=gives_up_data))
+                await run_tree_operation(partial(self.local.remove, name, gives_up_data=gives_up_data, reason=reason))
 
     async def discard(self, name: str, *, gives_up_data: bool = True) -> str:
         """Remove a volume without an admin's consent, and return the name under which its data is kept for a while.

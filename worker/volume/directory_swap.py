@@ -12,7 +12,6 @@ A rename cannot leave its file system, so for a mount point the two other direct
 from __future__ import annotations
 
 import os
-import shutil
 import stat
 import subprocess
 from pathlib import Path
@@ -22,6 +21,7 @@ from swarmpy.errors import invalid, not_found, precondition
 from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.util.files import sync_file_system
 from swarmpy.util.ids import short_id
+from swarmpy.util.trees import remove_tree
 from swarmpy.worker.volume.file_copies import DATA, copy_metadata
 from swarmpy.worker.volume.mount_syscalls import mount_points
 
@@ -70,7 +70,7 @@ class DirectorySwap:
     def discard(self) -> None:
         try:
             if self.incoming.is_dir():
-                shutil.rmtree(self.incoming)
+                remove_tree(self.incoming)
         except OSError as error:
             raise precondition(f"cannot remove {self.incoming}: {error}") from error
 

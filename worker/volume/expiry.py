@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from typing import Final
 
 import structlog
@@ -16,6 +17,7 @@ from swarmpy.util.clock import Clock
 from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.store import VolumeStore
+from swarmpy.worker.volume.user_files import RemovalReason
 
 CHECK_INTERVAL_S: Final = 60.0
 """The longest time between two checks. The deadlines are wall-clock times, and that clock may be set."""
@@ -50,7 +52,7 @@ async def delete_expired_volumes(catalog: VolumeCatalog, clock: Clock) -> None:
             earliest_s = {name: earliest_s.get(name, now_s + _wait_s(at - now)) for name, at in deadlines.items()}
             left_s = {name: max(at - now, earliest_s[name] - now_s) for name, at in deadlines.items()}
             for name in [name for name, delay_s in left_s.items() if delay_s <= 0]:
-                await _delete(catalog, name)
+                await _delete(catalog, name, clock)
             delays_s = [delay_s for delay_s in left_s.values() if delay_s > 0]
             await race(has_changed.wait(), clock.sleep(min([CHECK_INTERVAL_S, *delays_s])))
 
@@ -66,10 +68,11 @@ def _deadlines(store: VolumeStore) -> dict[str, float]:
     return {name: deadline for name, deadline in deadlines.items() if deadline is not None and name not in recovered}
 
 
-async def _delete(catalog: VolumeCatalog, name: str) -> None:
+async def _delete(catalog: VolumeCatalog, name: str, clock: Clock) -> None:
+    reason = RemovalReason("its time is over", lambda: _deadlines(catalog.local).get(name, math.inf) <= clock.now())
     try:
         with attempt(Activity.VOLUME_EXPIRY, f"volume {name}"), excused():  # a volume can have millions of files
-            await catalog.remove(name, gives_up_data=False)
+            await catalog.remove(name, gives_up_data=False, reason=reason)
     except (SwarmError, OSError) as error:
         _log.warning("removed_volume_not_deleted", volume=name, reason=str(error))
     else:

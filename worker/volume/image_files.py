@@ -32,8 +32,9 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.storage.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
 from swarmpy.util.files import sync_file_system, write_atomic
-from swarmpy.util.trees import is_empty_directory, iter_names, remove_contents
+from swarmpy.util.trees import is_empty_directory, iter_names
 from swarmpy.worker.volume.store import copy_metadata
+from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
 EMPTY_LISTING: Final = b"{}"
 _DIRECTORY: Final = "directory"
@@ -165,8 +166,8 @@ def refill(files: VolumeFiles, staged: Path) -> None:
     _write_origins(files, [*(origin for origin in origins if origin != new), new])
     # Delete cached bytecode. Python would reuse it if a source file keeps its size, since builds set fixed mtimes.
     caches = {posixpath.join(posixpath.dirname(key), _BYTECODE) for key in changed if key.endswith(".py")}
-    for key in (key for key, entry in _inspect(data, caches).items() if entry.content == _DIRECTORY):
-        remove_contents(data / _path(key))
+    outdated = (data / _path(key) for key, entry in _inspect(data, caches).items() if entry.content == _DIRECTORY)
+    remove_user_files(RemovalReason("their sources are being replaced", staged.is_dir), outdated, lambda _: True)
     found = _inspect(data, changed)
     for key in reversed(changed):
         old, wanted = _content(found, key), _content(new, key)

@@ -42,6 +42,7 @@ from swarmpy.worker.volume.callbacks import VolumeChangeCallback, ignore_change
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog
 from swarmpy.worker.volume.directory_writers import DirectoryWriterLog
 from swarmpy.worker.volume.removals import RemovalLog
+from swarmpy.worker.volume.user_files import OWNER_REMOVED, RemovalReason, remove_user_files
 
 _GENERATED_NAME: Final = re.compile("[0-9a-f]{64}")
 _DATA_DIR: Final = "_data"
@@ -455,7 +456,7 @@ class VolumeStore:
             self._on_change("destroy", old, LOCAL)
             self._on_change("create", new, LOCAL)
 
-    def remove(self, name: str, *, gives_up_data: bool = True) -> None:
+    def remove(self, name: str, *, gives_up_data: bool = True, reason: RemovalReason = OWNER_REMOVED) -> None:
         """Delete a volume and its data. Files that cannot be deleted are logged and left behind.
 
         This is slow for a large volume, but the name can be reused for a new volume immediately.
@@ -464,16 +465,20 @@ class VolumeStore:
             gives_up_data: the user has removed this volume by name, so its services may start with an empty volume.
 
         Raises:
-            SwarmError: NOT_FOUND.
+            SwarmError: NOT_FOUND; FAILED_PRECONDITION if `reason` no longer holds.
         """
-        with self._write_lock:
-            volume = self.get(name)
-            volume_dir = self._rename_for_removal(name)
-            if gives_up_data and not volume.is_anonymous:
-                self.removals.add(VolumeCopy(volume.created_at).removal_key(name))
-        # Delete the record last, so that a removal interrupted on a full disk can be retried.
-        remove_tree(volume_dir / _DATA_DIR, _log_removal_error)
-        remove_tree(volume_dir, _log_removal_error)
+
+        def unlist() -> Iterator[Path]:
+            with self._write_lock:
+                volume = self.get(name)
+                volume_dir = self._rename_for_removal(name)
+                if gives_up_data and not volume.is_anonymous:
+                    self.removals.add(VolumeCopy(volume.created_at).removal_key(name))
+            # Delete the record last, so that a removal interrupted on a full disk can be retried.
+            yield from (volume_dir / _DATA_DIR, volume_dir)
+
+        if not remove_user_files(reason, unlist()):
+            raise precondition(f"volume {name} is kept, because it is no longer true that {reason.description}")
         with self._write_lock:
             self.removals.save()  # saved last, because a full disk has space only after the deletion
         self._on_change("destroy", name, LOCAL)
@@ -497,8 +502,7 @@ class VolumeStore:
 
     def sweep(self) -> None:
         """Delete the leftovers of removals that a worker crash interrupted."""
-        for leftover in self._root.glob(f"{_REMOVED_PREFIX}*"):
-            remove_tree(leftover, _log_removal_error)
+        remove_user_files(OWNER_REMOVED, self._root.glob(f"{_REMOVED_PREFIX}*"))
 
     def _read(self, name: str) -> Volume | None:
         """Return a volume's record, or None if there is none. A corrupt record is replaced by a default one.

@@ -8,7 +8,6 @@ at any step with an unrelated error message.
 from __future__ import annotations
 
 import asyncio
-import shutil
 from pathlib import Path
 from typing import Final
 
@@ -16,6 +15,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.clock import Clock
+from swarmpy.util.trees import ignore_error, remove_tree
 from swarmpy.worker.executor.cgroup_manager import CgroupManager
 from swarmpy.worker.executor.container.hung_shims import kill_shim
 from swarmpy.worker.executor.container.start_errors import is_aborted_start_error, translate_start_error
@@ -108,4 +108,4 @@ class AbortedStartTracker:
         for message in unmount_below(bundle):
             _log.warning("aborted_start_unmount_failed", reason=message)
         for directory in (bundle, self._records / task_id):
-            shutil.rmtree(directory, ignore_errors=True)
+            remove_tree(directory, ignore_error)

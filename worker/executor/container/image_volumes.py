@@ -23,7 +23,7 @@ from swarmpy.model.storage.volume_transfer import replaced_name
 from swarmpy.model.workload.hook import is_hook_job
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.files import sync_file_system, write_atomic
-from swarmpy.util.trees import iter_names, remove_tree
+from swarmpy.util.trees import iter_names
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd import types
@@ -39,6 +39,7 @@ from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.templates import expand
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.store import anonymous_name
+from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
 _Root = Sequence[types.Mount]
 _log: Final = structlog.get_logger()
@@ -226,7 +227,7 @@ def _move_files(source: Path, data_dir: Path) -> None:
     try:
         link_tree(source, data_dir)
         sync_file_system(data_dir)
-        remove_tree(source)
+        remove_user_files(RemovalReason("a volume has them now", data_dir.is_dir), [source])
     except OSError as error:
         raise disk_error(data_dir, error) from error
 

@@ -8,7 +8,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.trees import OnError, remove_tree
-from swarmpy.worker.volume import store
+from swarmpy.worker.volume import user_files
 from swarmpy.worker.volume.store import VolumeStore
 from tests.support.clock import FakeClock
 
@@ -47,7 +47,7 @@ def test_volume_recreated_during_removal_keeps_its_data(volumes: VolumeStore, mo
         new.touch()
         remove_tree(path, on_error)
 
-    monkeypatch.setattr(store, "remove_tree", slowly)
+    monkeypatch.setattr(user_files, "remove_tree", slowly)
     volumes.remove("data")
     assert [*volumes.data_dir("data").iterdir()] == [new]
     assert [volume.name for volume in volumes.list()] == ["data"]
@@ -58,7 +58,7 @@ def test_interrupted_removal_is_hidden_and_swept(
 ) -> None:
     volumes.ensure("data")
     with monkeypatch.context() as killed:
-        killed.setattr(store, "remove_tree", lambda *_: None)
+        killed.setattr(user_files, "remove_tree", lambda *_: None)
         volumes.remove("data")
     assert volumes.list() == []
     volumes.ensure("other")
