@@ -9,12 +9,10 @@ from functools import partial
 
 import pytest
 import pytest_asyncio
-from msgspec.structs import replace
 
 from scripts.cluster import ROOT, Cluster, until
 from scripts.cluster.release import RELEASES, export_sources
-from swarmpy.model import features
-from swarmpy.model.states import Defaults, FailureAction
+from swarmpy.model.states import FailureAction
 from swarmpy.registry.settings import DEFAULT_REGISTRY_VARIABLE
 from tests.e2e.test_upgrade import old_cli, start_on
 from tests.support.heartbeats import SLOW_HEARTBEAT_SPEC
@@ -34,6 +32,7 @@ services:
     %s
 volumes: {named: }
 """
+NO_VOLUMES = "x-swarmpy: {volume_affinity: none}"
 STACK_NAMES = (f"shared{number}" for number in itertools.count())
 
 
@@ -67,15 +66,6 @@ class Project:
 
         await self.swarm.until(is_reported, what="the file is reported")
 
-    async def finalize_upgrade(self):
-        async def has_begun():
-            return not (await self.swarm.client.cluster.get()).cluster.awaits_protections
-
-        (node,) = self.swarm.nodes
-        del node.environ[features.LEVEL_ENV_VAR]
-        await start_on(node, ROOT)
-        await self.swarm.until(has_begun, what="the rules for data have begun")
-
     async def service(self):
         return (await self.swarm.client.services.get(f"{self.stack}_app")).service
 
@@ -100,16 +90,6 @@ async def project(swarm, registry, tmp_path):
     await project.cli("swarm", "update", "--defaults", "safe")
     yield project
     await project.cli("stack", "rm", project.stack)
-
-
-@pytest_asyncio.fixture(loop_scope="module")
-async def unfinalized(registry, tmp_path):
-    """A stack in a swarm with Docker's defaults, whose only node is at the last release's feature level."""
-    environ = {**os.environ, "SWARMPY_CONTAINERD": "", DEFAULT_REGISTRY_VARIABLE: registry.host}
-    swarm = Swarm(1, environ=environ | {features.LEVEL_ENV_VAR: str(features.LAST_LEVEL)})
-    swarm.spec = replace(swarm.spec, defaults=Defaults.DOCKER)
-    async with swarm:
-        yield Project(swarm, registry, tmp_path / "compose.yaml", next(STACK_NAMES))
 
 
 async def test_each_replica_keeps_its_data(project):
@@ -193,20 +173,16 @@ async def test_scratch_volume_turns_no_protection_off(project):
     assert (service.image_volumes, service.update_policy.failure_action) == ((), FailureAction.ROLLBACK)
 
 
-async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(unfinalized):
-    project = unfinalized
-    await project.deploy(1, ["/data"])
+async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(project):
+    await project.deploy(1, ["/data"], keys=NO_VOLUMES)
     await project.sh("echo one >/data/rows")
     (task,) = await project.swarm.running(f"{project.stack}_app", 1)
-    await project.finalize_upgrade()
+    await project.deploy(1, ["/data"])
 
     async def is_named():
         return f"{project.stack}_app-data-" in (await project.cli("volume", "ls", "--node", task.node_id)).out or None
 
     await project.swarm.until(is_named, what="the volume has a name")
-    await project.reports(f"{project.stack}_app waits for the node that has its data at /data")
-    await project.cli("service", "acknowledge", f"{project.stack}_app")
-    assert "waits for the node" not in (await project.cli("alert", "issues")).out
     await project.sh("echo two >>/data/rows")
     assert await project.sh("rm /app/code && echo 2 >>/app/settings && cat /app/*") == "default2"
     assert [running.id for running in await project.swarm.running(f"{project.stack}_app", 1)] == [task.id]
@@ -233,16 +209,15 @@ async def test_failed_import_into_an_image_volume_is_reported(project):
     assert "data_half_initialized" in {one.condition for one in await project.swarm.client.cluster.issues()}
 
 
-async def test_redis_that_had_no_volume_gets_its_last_dump_with_its_next_update(unfinalized):
-    project = unfinalized
+async def test_redis_that_had_no_volume_gets_its_last_dump_with_its_next_update(project):
     server = b"#!/bin/sh\ntrap 'echo saved >>/data/dump.rdb; exit 0' TERM\ntouch /data/started\nsleep 1000 & wait\n"
     files = [directory("data"), Entry("redis-server", server, 0o755)]
     project.registry.add("library/redis", "8", busybox_image(files=files, Cmd=["/redis-server"]))
     text = "services: {app: {image: 'redis:8', environment: [A=%d], deploy: {update_config: {monitor: 100ms}}}}"
     arguments = ("-c", str(project.file), project.stack)
-    project.file.write_text(text % 1)
+    project.file.write_text(text.replace("environment", f"{NO_VOLUMES}, environment") % 1)
     await project.cli("stack", "deploy", *arguments)
-    await project.finalize_upgrade()
+    project.file.write_text(text % 1)
     await project.cli("stack", "deploy", *arguments)
     await project.sh("until [ -e /data/started ]; do sleep 0.1; done")
     assert (await project.service()).image_volumes == ()

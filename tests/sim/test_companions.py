@@ -67,12 +67,9 @@ class World(BackupWorld):
         assert self.places(DATABASE, *services) == {node}
 
     async def let_worker_stray(self) -> list[int]:
-        """Lose the host, and have the worker start on `other` without the data. Return what it writes there.
-
-        It does so by itself before the rules for data begin, unless it has backups.
-        """
+        """Lose the host, and have the worker start on `other` without the data. Return what it writes there."""
         self.model.excused.add(DATA)
-        async with self.without_protections(), self.only(self.other):
+        async with self.without_groups(), self.only(self.other):
             await self.lose(self.home)
             await self.cluster.wait(15)
             if not self.nodes_of(WORKER):
@@ -179,7 +176,7 @@ async def test_a_reader_moves_with_its_volumes_and_returns_after_a_failure(world
 @scenario
 async def test_a_reader_does_not_move_without_a_volume_that_was_filled_by_hand(world):
     await world.add(NGINX, READS, replace(OWN_VOLUME, read_only=True))
-    async with world.without_protections():
+    async with world.without_groups():
         with pytest.raises(SwarmError, match=f"also reads {QUEUE}"):
             await world.move()
     await world.move(QUEUE, from_node=world.home)
@@ -370,7 +367,7 @@ async def test_a_restore_fetches_a_reader_that_has_started_elsewhere(world):
     await world.add(NGINX, READS)
     await world.back_up()
     world.model.excused.add(DATA)
-    async with world.without_protections(), world.only(world.other):
+    async with world.without_groups(), world.only(world.other):
         await world.lose(world.home)
         await world.until(lambda: world.nodes_of(NGINX))
     await world.restore(node=world.third)

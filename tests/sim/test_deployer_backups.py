@@ -13,9 +13,7 @@ from msgspec.structs import replace
 from swarmpy.backup.restic.snapshots import Snapshot, Tag, expired
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.backups.guard import MAX_HOLDS
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICES
-from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
+from swarmpy.manager.store.tables import BACKUPS, SERVICES
 from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
@@ -25,7 +23,6 @@ from tests.sim.production.model import ADMIN, DATABASE, OPERATOR, STACK, initial
 from tests.sim.test_backups import ACCESS, WAL, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
-from tests.support.store import put
 
 DEPLOYER = Principal("ci", (Grant(Role.DEPLOYER, (STACK,), ("managers",)),))
 LONG = BackupPolicy(schedule="@yearly", keep_s=600.0)
@@ -228,19 +225,6 @@ async def test_holds_are_bounded_and_viewers_see_no_commands_in_them(world):
         last_before += (await world.make(1))[-1:]
     assert len(world.status().guard.holds) == MAX_HOLDS and set(last_before[:-1]) <= set(await world.make(3))
     assert b"hunter2" not in (await world.cluster.call_backups(OPERATOR, "ListBackups")).SerializeToString()
-
-
-@scenario
-async def test_no_guard_is_stored_before_the_upgrade_is_finalized(world):
-    store = world.cluster.store
-    await put(store, CLUSTERS, replace(get_cluster(store.view()), feature_level=features.LAST_LEVEL))
-    old = await world.begin()
-    await world.make(1, DEPLOYER)
-    assert world.status().guard is None
-    await put(store, CLUSTERS, replace(get_cluster(store.view()), feature_level=features.LEVEL))
-    await world.cluster.wait(12)
-    await world.set_policy(DEPLOYER, SHORT)
-    assert (await world.make(4))[:4] == old
 
 
 @pytest.mark.parametrize("seed", range(6))

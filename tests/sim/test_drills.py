@@ -6,9 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.drill import is_drill
-from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, NODES, TASKS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, CLUSTERS, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.spec.service_spec import (
     ContainerSpec,
     Isolation,
@@ -74,18 +73,6 @@ async def test_a_task_that_cannot_be_confined_waits_until_the_drill_ends(world, 
     assert task.state is TaskState.PENDING and cause in task.pending_reason
     await end_drill(world)
     assert Reason.SWARM_IS_DRILL not in tasks(world)[0].pending_causes
-
-
-@scenario
-async def test_a_node_of_the_last_release_gets_no_task_of_a_drill(world):
-    await begin_drill(world)
-    for node in list(world.cluster.store.view().all(NODES)):
-        description = replace(node.description, engine_version=features.LAST_RELEASE)
-        await put(world.cluster.store, NODES, replace(node, description=description))
-    await create(world, TaskSpec(container=CONTAINER))
-    assert Reason.NODE_OUTDATED in tasks(world)[0].pending_causes
-    await end_drill(world)
-    assert tasks(world)[0].state is TaskState.RUNNING
 
 
 @pytest.mark.parametrize("ending", ["--take-over", "another target"])

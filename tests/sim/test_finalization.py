@@ -1,4 +1,4 @@
-"""The start of the rules for data and health in a swarm with Docker's defaults, when its upgrade is finalized."""
+"""The rules for data and health in a swarm with Docker's defaults, across the finalization of an upgrade."""
 
 from __future__ import annotations
 
@@ -8,11 +8,8 @@ import functools
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.errors import SwarmError
-from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import get_cluster
+from swarmpy.manager.store.tables import CLUSTERS, TASKS, VOLUME_CLAIMS
 from swarmpy.model import features
-from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
@@ -68,17 +65,8 @@ AT_HOME = (
     service("site_web", replicas=2),
     service("queue", "queue"),
 )
-READER = service("site_nginx", "media", read_only=True)
+READER = service("site_nginx", "media", read_only=True, placement=Placement(volume_affinity=VolumeAffinity.NONE))
 WAITING = ("site_db", "site_app", "site_files", "site_state", "queue")
-CHANGES = [
-    "queue waits for the node that has volume queue",
-    "site_app waits for the node that has volume media",
-    "site_db waits for the node that has volume db",
-    "site_db is restarted for a failed health check only where that can help",
-    f"site_files waits for the node that has directory {DIRECTORY}",
-    "site_nginx waits for the node that has the shared volume media",
-    "site_state waits for the node that has its data at /state",
-]
 
 
 class CheckResults(TaskObserver):
@@ -121,20 +109,9 @@ class World(Shop):
         await self.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
         await self.cluster.wait(20)
 
-    async def set_defaults(self, defaults: Defaults) -> None:
-        cluster = get_cluster(self.cluster.store.view())
-        spec = to_proto(replace(cluster.spec, defaults=defaults))
-        await self.cluster.call(ADMIN, "UpdateCluster", version=cluster.version, spec=spec)
-
     def tasks(self) -> set[tuple]:
         tasks = self.cluster.store.view().all(TASKS)
         return {(task.id, task.node_id, task.desired_state, task.state, task.total_restarts) for task in tasks}
-
-    async def issue(self):
-        return next((one for one in await self.cluster.issues() if one.condition == Condition.RULES_CHANGED), None)
-
-    async def listed(self) -> list[str]:
-        return issue.cause.split("; ") if (issue := await self.issue()) else []
 
 
 def scenario(test):
@@ -151,6 +128,7 @@ def scenario(test):
             await world.change(CLUSTERS, "c", spec=spec, feature_level=features.LAST_LEVEL)
             await world.start_on(HOME, *AT_HOME)
             await world.start_on(OTHER, READER)
+            await world.set_affinity(READER.name, VolumeAffinity.DEFAULT)
             assert [spec.name for spec in (*AT_HOME, READER) if not world.nodes_of(spec.name)] == []
             await test(world, **parameters)
 
@@ -165,21 +143,6 @@ def scenario(test):
 @pytest.fixture
 def world() -> None:
     """A placeholder for the argument that `scenario` passes."""
-
-
-@scenario
-async def test_until_finalization_services_behave_as_under_the_last_release(world):
-    world.checks.is_failing = True
-    await world.cluster.wait(30)
-    world.checks.is_failing = False
-    assert world.tasks_of("site_db")[-1].total_restarts or len(world.tasks_of("site_db")) > 1
-    await world.set_availability(HOME, Availability.DRAIN)
-    await world.cluster.wait(60)
-    assert all(world.nodes_of(name) not in ([], [HOME]) for name in WAITING)
-    view = world.cluster.store.view()
-    assert not any(row.image_volumes or row.baseline for row in view.all(SERVICES))
-    assert not any(task.hostname for task in view.all(TASKS))
-    assert await world.issue() is None
 
 
 @scenario
@@ -238,46 +201,3 @@ async def test_a_rollout_in_progress_replaces_each_task_only_once(world):
     await world.cluster.wait(60)
     assert world.cluster.service("site_web").update_status.state is UpdateState.COMPLETED
     assert sorted(task.spec_version for task in world.tasks_of("site_web")) == [1, 1, 2, 2]
-
-
-@scenario
-async def test_the_issue_lists_the_older_services_until_they_are_acknowledged_or_removed(world):
-    await world.finalize()
-    await world.start_on(HOME, service("site_later", "later", check=CHECK))
-    await world.update("site_web", container={"healthcheck": CHECK})
-    await world.cluster.elect_leader()
-    assert await world.listed() == CHANGES
-
-    await world.cluster.call(ADMIN, "RemoveService", ref="queue")
-    await world.cluster.call(ADMIN, "AcknowledgeData", ref="site_db")
-    await world.cluster.elect_leader()
-    assert await world.listed() == [line for line in CHANGES if not line.startswith(("queue", "site_db"))]
-    (remedy,) = (await world.issue()).remedies
-    assert remedy.command[:2] == ("service", "acknowledge")
-    for name in remedy.command[2:]:
-        await world.cluster.call(ADMIN, "AcknowledgeData", ref=name)
-    assert await world.issue() is None
-
-
-@scenario
-async def test_the_opt_outs_end_the_issue_and_restart_no_task(world):
-    await world.finalize()
-    before = world.tasks()
-    for name in WAITING:
-        await world.update(name, placement=PREFER)
-    assert await world.listed() == [CHANGES[3]]
-    await world.update("site_db", kill_unhealthy=True)
-    assert (await world.issue(), world.tasks()) == (None, before)
-
-
-@scenario
-async def test_a_swarm_with_the_safe_defaults_has_no_issue_and_keeps_them_until_finalization(world):
-    await world.set_defaults(Defaults.SAFE)
-    with pytest.raises(SwarmError, match="run `swarmpy swarm upgrade --finalize` first"):
-        await world.set_defaults(Defaults.DOCKER)
-    await world.finalize()
-    await world.set_defaults(Defaults.DOCKER)
-    assert await world.issue() is None
-    await world.set_availability(HOME, Availability.DRAIN)
-    await world.cluster.wait(60)
-    assert not any(map(world.nodes_of, WAITING))

@@ -119,10 +119,12 @@ async def test_volume_of_release_0_5_goes_to_the_first_of_several_replicas(world
 
 
 @scenario
-async def test_redis_gets_its_volume_on_the_node_that_has_its_files(world):
+async def test_redis_gets_its_volume_on_the_node_that_has_its_files(world, monkeypatch):
     redis = replace(app().task, container=replace(app().task.container, image="redis:8", args=()))
-    async with world.without_protections(), world.only(world.other):
-        await world.create(replace(app(), task=redis), APP)
+    with monkeypatch.context() as earlier_release:  # releases before 0.9.0 could store it without the volume
+        earlier_release.setattr("swarmpy.manager.volumes.image_volumes.engine_volumes", lambda spec: ())
+        async with world.only(world.other):
+            await world.create(replace(app(), task=redis), APP)
     await world.cluster.wait(30)
     assert not world.cluster.service(APP).image_volumes
     async with world.only(world.third):

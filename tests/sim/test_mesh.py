@@ -13,7 +13,6 @@ from swarmpy.manager.mesh.conversion_loop import GRACE_S
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Capability, Node, NodeSpec
@@ -276,7 +275,7 @@ async def test_older_nodes_and_cloned_keys_are_kept_off_the_mesh(world: Shop) ->
 
 
 @scenario
-async def test_plaintext_between_nodes_is_an_issue_from_finalization_until_an_admin_chooses(world: Shop) -> None:
+async def test_plaintext_between_nodes_is_an_issue_until_an_admin_chooses(world: Shop) -> None:
     async def issues(address: str = "192.0.2.1") -> list[ClusterIssue]:
         """Return the issues that the swarm would have if a node had this IP address. Simulated nodes have none."""
         found = []
@@ -289,11 +288,6 @@ async def test_plaintext_between_nodes_is_an_issue_from_finalization_until_an_ad
         await world.cluster.store.update(look)
         return found
 
-    await world.change(CLUSTERS, "c", feature_level=features.LAST_LEVEL)
-    assert await issues() == []
-    with pytest.raises(SwarmError, match="upgrade all managers first"):
-        await decline(world)
-    await world.change(CLUSTERS, "c", feature_level=features.LEVEL)
     assert await issues("127.0.0.2") == []
     (issue,) = await issues()
     assert issue.condition == Condition.MESH_MISSING

@@ -13,6 +13,7 @@ from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.cluster.reboot import REBOOT_STUCK_S, RebootStep
 from swarmpy.model.cluster.upgrade import UPGRADE_ID, Upgrade, UpgradeArchive
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.spec.service_spec import Placement, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, NodeState
 from swarmpy.model.workload.rollout_status import RolloutStage
@@ -259,7 +260,7 @@ async def test_refusals_queue_nothing(world: Shop) -> None:
             await world.cluster.call(caller, "RebootNodes", refs=["w1"])
         assert refused.value.code is Code.PERMISSION_DENIED
     node: Node = world.cluster.node("w2")
-    for version, cause in (("0.7.0", "it runs release 0.7.0"), ("0.8.0", "managed = false")):
+    for version, cause in (("0.7.0", "it runs release 0.7.0"), (LAST_RELEASE, "managed = false")):
         description = replace(node.description, capabilities=(Capability.CONTAINER,), engine_version=version)
         await world.change(NODES, "w2", description=description)
         with pytest.raises(SwarmError, match=f"node w2 cannot be rebooted: .*{cause}"):

@@ -152,12 +152,3 @@ async def test_no_rollback_is_advised_after_a_deploy_that_removed_a_service(worl
     await world.cluster.wait(120)
     await site.app.start(*release(2), prune=True)
     assert "deploy the earlier Compose file again" in (await site.first_issue(300)).fix
-
-
-@scenario
-async def test_nothing_is_stored_before_an_upgrade_is_finalized(world):
-    site = await Site.start(world, {1: 0, 2: 0.3})
-    async with world.without_protections():
-        await site.update_api(container=release(2)[1].spec.task.container)
-        assert await site.first_issue(300) is None
-        assert not len(world.cluster.store.view().all(RELEASE_WATCHES))

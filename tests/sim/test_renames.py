@@ -44,10 +44,13 @@ async def test_a_service_that_gets_its_name_back_runs_on_the_latest_data(world: 
 async def test_a_service_that_returns_ignores_a_later_volume_of_its_name_elsewhere(world: World) -> None:
     world.model.excused.add(DATA)
     spec = initial_spec(DATABASE)
-    elsewhere = replace(spec.task, placement=Placement(constraints=(f"node.id=={world.other}",)))
+    elsewhere = replace(
+        spec.task, placement=Placement(constraints=(f"node.id=={world.other}",), volume_affinity=VolumeAffinity.NONE)
+    )
     elsewhere = replace(elsewhere, container=replace(elsewhere.container, args=("unrelated",)))
-    async with world.without_protections():
-        await world.create(spec, "unrelated", task=elsewhere)
+    await world.create(spec, "unrelated", task=elsewhere)
+    await world.set_affinity("unrelated", VolumeAffinity.DEFAULT)
+    await world.cluster.wait(5)
     await world.cluster.call(ADMIN, "RemoveService", ref="unrelated")
     world.model.excused.add(DATA)
     await rename(world, DATABASE, DATABASE)

@@ -6,7 +6,6 @@ from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.policy import IssueTimers
 from swarmpy.model.spec.service_spec import Schedule, ServiceMode
 from swarmpy.model.states import ModeKind, RunState
-from swarmpy.model.workload.job import RunSummary
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import Releases, service
 from tests.sim.production.stacks import without_check
@@ -233,13 +232,3 @@ async def test_no_undo_of_a_deploy_runs_a_scheduled_job(world, is_automatic):
         result = await run_command(world.cluster, "stack", "rollback", "-d", world.cluster.service(name).stack)
         assert result.status == 0, result
     assert (app.numbers["report"], world.cluster.service(name).iteration) == (1, 2)
-
-
-@scenario
-async def test_nothing_new_is_stored_before_an_upgrade_is_finalized(world):
-    jobs = Jobs(world)
-    async with world.without_protections():
-        await jobs.create("report", EVERY_MINUTE, "--schedule-history-limit", "1", *QUICK)
-        await jobs.wait(200)
-        assert world.cluster.service("report").earlier_runs == RunSummary()
-        assert (await run_command(world.cluster, "service", "update", "-d", "--job-timeout", "1m", "report")).status

@@ -6,7 +6,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS
-from swarmpy.model import features
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.spec.rollout import RolloutPolicy
@@ -197,16 +196,15 @@ async def test_a_task_with_data_stays_with_it(world):
     assert (len(ended), set(started(world, 2)) - {""}) == (1, {home})
 
 
-@pytest.mark.parametrize(("level", "result"), [(features.LAST_LEVEL, "FAILED"), (features.LEVEL, "SUCCEEDED")])
 @pytest.mark.parametrize("defaults", [Defaults.DOCKER, Defaults.SAFE])
 @scenario
-async def test_all_services_get_second_tries_from_finalization_on(world, defaults, level, result):
+async def test_all_services_get_second_tries(world, defaults):
     app, _ = await with_failing_node(world, "health check")
     (cluster,) = world.cluster.store.view().all(CLUSTERS)
-    await world.change(CLUSTERS, cluster.id, feature_level=level, spec=ClusterSpec(defaults=defaults))
+    await world.change(CLUSTERS, cluster.id, spec=ClusterSpec(defaults=defaults))
     new = web(2)
     new = new if defaults is Defaults.DOCKER else replace(new, spec=replace(new.spec, omitted=None))
-    assert (await app.deploy(new)).result is DeployResult[result]
+    assert (await app.deploy(new)).result is DeployResult.SUCCEEDED
 
 
 @scenario

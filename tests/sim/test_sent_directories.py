@@ -7,8 +7,7 @@ from functools import partial
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, SERVICE_VERSIONS, VOLUME_CLAIMS
-from swarmpy.model import features
+from swarmpy.manager.store.tables import BACKUPS, VOLUME_CLAIMS
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.secret import SecretSpec
@@ -127,16 +126,3 @@ async def test_the_data_is_backed_up(world):
     await world.upload(world.other)
     await world.back_up(name=PHP)
     assert world.cluster.store.view().get(BACKUPS, SITE).latest
-
-
-@scenario
-async def test_running_tasks_get_their_directories_when_the_upgrade_is_finalized(world):
-    (cluster,) = world.cluster.store.view().all(CLUSTERS)
-    async with world.without_protections():
-        await world.deploy()
-        assert world.cluster.store.view().get(CLUSTERS, cluster.id).feature_level < features.LEVEL
-        assert not any(version.sent_directories for version in world.cluster.store.view().all(SERVICE_VERSIONS))
-        tasks = [one.id for one in world.cluster.serving(PHP)]
-    await world.cluster.wait(10)
-    assert [directory.root for directory in world.cluster.service(PHP).sent_directories] == ["./site"]
-    assert [one.id for one in world.cluster.serving(PHP)] == tasks

@@ -9,8 +9,9 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.backups.coverage import coverage
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.service_spec import Placement
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.backup import BackupState, BackupStatus
-from swarmpy.rpc.convert import from_proto, to_proto
+from swarmpy.rpc.convert import from_proto
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.test_backups import BY_HAND, DUMP, WAL, scenario, world  # noqa: F401 (a fixture)
 from tests.sim.test_transfers import DATA
@@ -25,12 +26,11 @@ async def add_worker(world, node: str, policy) -> None:
     world.model.excused.add(DATA)
     spec = world.cluster.service(DATABASE).spec
     container = replace(spec.task.container, mounts=spec.task.container.mounts[:1], args=(WORKER,))
-    task = replace(spec.task, container=container, placement=Placement(constraints=(f"node.hostname=={node}",)))
-    async with world.without_protections():  # the worker would otherwise follow the database's data
-        await world.cluster.call(
-            ADMIN, "CreateService", spec=to_proto(replace(spec, name=WORKER, task=task, backup=policy))
-        )
-        await world.cluster.wait(10)
+    # The worker would otherwise follow the database's data.
+    placement = Placement(constraints=(f"node.hostname=={node}",), volume_affinity=VolumeAffinity.NONE)
+    await world.create(spec, WORKER, task=replace(spec.task, container=container, placement=placement), backup=None)
+    await world.set_affinity(WORKER, VolumeAffinity.DEFAULT, backup=policy)
+    await world.cluster.wait(10)
 
 
 @scenario

@@ -37,6 +37,10 @@ def database(source="db", *, name="db", image="db:1", replicas=1, order=UpdateOr
     return replace(spec, task=task)
 
 
+def with_affinity(spec, affinity):
+    return replace(spec, task=replace(spec.task, placement=replace(spec.task.placement, volume_affinity=affinity)))
+
+
 class Swarm(FakeCluster):
     """Three nodes with 100 bytes of memory each."""
 
@@ -52,6 +56,13 @@ class Swarm(FakeCluster):
         else:
             await self.create_service(spec, service_id)
         await self.settle()
+
+    async def deploy_apart(self, *specs):
+        """Deploy services that get their volume affinity only once they run, so each node has its own data."""
+        for spec in specs:
+            await self.deploy(with_affinity(spec, VolumeAffinity.NONE))
+        for spec in specs:
+            await self.deploy(spec)
 
     async def set_node(self, name, **fields):
         await self.change_node(name, **fields)

@@ -15,7 +15,6 @@ from __future__ import annotations
 from collections import defaultdict
 
 from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UPGRADES, VOLUME_TRANSFERS
-from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup_order import position, rival_backups
@@ -41,10 +40,6 @@ class DataObserver(TaskObserver):
         self.lineage = self._model.lineage = Lineage(cluster)
         self._checked_backups: set[str] = set()
         self._authors: dict[int, str] = {}  # the hostname behind each write to a volume of one replica
-        self._readers: dict[int, str] = {}  # by write: the last hostname to use it before the rules began
-        self._last_hostnames: dict[tuple[str, str], str] = {}  # by service and volume
-        self._default_hostnames: dict[str, str] = {}  # the service of each hostname from before the rules began
-        self._unsaved_hostnames: set[str] = set()  # the default hostnames of tasks that started during a backup
         self._ticked_writes: dict[str, int] = {}
 
     def ticked(self) -> None:
@@ -63,16 +58,11 @@ class DataObserver(TaskObserver):
         self._follow_transfers()
         if process.volumes:
             self._log(f"{process.version.name}.{process.slot} starts on {process.node}")
-            if self._predates_hostnames(process):
-                self._default_hostnames[process.hostname] = process.version.name
-                if self.cluster.backup_store.running:
-                    self._unsaved_hostnames.add(process.hostname)
         for volume in (one for one in process.volumes if not is_staging(one)):
             if not self.lineage.is_newest(process.node, volume):
                 self._check_start_without_data(process, volume)
             else:
                 self._check_hostname(process, volume)
-            self._last_hostnames[process.version.name, volume] = process.hostname
             self.lineage.continue_from(process.node, volume)
             self._model.data_nodes[volume] = process.node
             contents = self.cluster.disks.contents[process.node, volume]
@@ -82,30 +72,14 @@ class DataObserver(TaskObserver):
         processes = (process for worker in self.cluster.workers.values() for process in worker.processes.values())
         return [process for process in processes if process.status.state is TaskState.RUNNING]
 
-    def _predates_hostnames(self, process: Process) -> bool:
-        is_early = get_cluster(self.cluster.store.view()).awaits_protections
-        return is_early or process.id in self._model.placed_without_hostnames
-
     def _check_hostname(self, process: Process, volume: str) -> None:
         """An imported archive has only files, and does not say who wrote them."""
         write = self.lineage.on_disk(process.node, volume)
-        service = process.version.name
-        own = self._last_hostnames.get((service, volume))
-        author, newest = self._authors.get(write, process.hostname), self.lineage.newest.get(volume)
-        # A default hostname is stored only in its task, so a swarm that was restored to an earlier time cannot know it.
-        is_forgotten = author in self._default_hostnames and newest is not None and newest.is_forgotten
-        if is_forgotten or self._predates_hostnames(process):
-            self._readers[write] = process.hostname  # the rules adopt the name that a replica has then
-            return
+        author = self._authors.get(write, process.hostname)
         beside = [one for one in self._running() if one.node == process.node and volume in one.volumes]
-        is_known = process.hostname in (author, self._readers.get(write))  # a restore brings the author's name back
-        # Before the rules began, another service has not taken over this one's name, any more than a sharer would.
-        is_known |= process.hostname == own and self._default_hostnames.get(author, service) != service
-        # A backup has the name from when it began, which was that of an earlier task.
-        is_known |= author in self._unsaved_hostnames and self._default_hostnames.get(process.hostname) == service
         if sum(other.hostname == process.hostname for other in beside) > 1:
             self._report(f"rule 18: two tasks use {volume} as {process.hostname}")
-        elif not is_known and len(beside) == 1 and write not in self._model.archives.values():
+        elif process.hostname != author and len(beside) == 1 and write not in self._model.archives.values():
             self._report(f"rule 18: {volume} was written as {author}, and is now used as {process.hostname}")
 
     def _check_start_without_data(self, process: Process, volume: str) -> None:

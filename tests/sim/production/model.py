@@ -107,7 +107,6 @@ class Model:
     unprotected: the volumes whose services fail over without them.
     gave_up_data: whether any task has started without its newest data.
     waiver: the exceptions from rule 3 that `service proceed` has made.
-    placed_without_hostnames: the ids of the tasks that got their node before the rules for data began.
     is_restoring_state: whether the swarm is just returning to an earlier state.
     undoable: the latest deploy that changed a service, until `stack rollback` has undone it.
     is_build_overtaken: whether a deploy has begun since the slow build started.
@@ -132,7 +131,6 @@ class Model:
     unprotected: set[str] = field(default_factory=set)
     gave_up_data: bool = False
     waiver: Waiver = field(default_factory=lambda: Waiver(QUORUM))
-    placed_without_hostnames: set[str] = field(default_factory=set)
     is_restoring_state: bool = False
     undoable: Undoable | None = None
     is_build_overtaken: bool = False
@@ -169,11 +167,11 @@ class Model:
     def backed_up(self, cluster: SimulatedCluster) -> list[str]:
         return [name for name in self.services if cluster.service(name).spec.backup]
 
-    def update_protection(self, cluster: SimulatedCluster, *, have_begun: bool) -> None:
+    def update_protection(self, cluster: SimulatedCluster) -> None:
         """Note the volumes that no setting protects now. They stay in the set, since a task may be on its way."""
         for volume in self.lineage.newest.keys() & {DATA, MEDIA, CERTS}:
             specs = [cluster.service(name).spec for name in self.users_of(cluster, volume)]
-            if not any((have_begun or spec.backup) and not spec.task.placement.volume_affinity for spec in specs):
+            if all(spec.task.placement.volume_affinity for spec in specs):
                 self.unprotected.add(volume)
 
     def disturb(self, cluster: SimulatedCluster, volume: str) -> None:

@@ -5,15 +5,13 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Iterable, Sequence
-from functools import partial
 
 from msgspec.structs import replace
 
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.policy.update_policy import is_rollback
-from swarmpy.manager.store.tables import SECRETS, SERVICES, SWARM_IMAGES, TASKS
-from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.tables import SECRETS, SWARM_IMAGES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.deploys.deploy_run import DeployEventKind, DesiredService
@@ -47,11 +45,6 @@ DETACH_TIMEOUT_S = 120.0
 def _would_publish_again(service: Service) -> bool:
     """Return whether the previous spec has another port. An operator has no exception for one, and is refused."""
     return not LiveSettings.of(service.previous_spec).published <= LiveSettings.of(service.spec).published
-
-
-def _accept_protections(service_id: str, tx: Transaction) -> None:
-    if (service := tx.get(SERVICES, service_id)) is not None:
-        tx.update(SERVICES, replace(service, has_acknowledged_protections=True))
 
 
 class Operations(Actor):
@@ -93,16 +86,9 @@ class Operations(Actor):
 
     @operation(0.25)
     async def switch_defaults(self) -> None:
-        """Switch the swarm's defaults, firewalls and settings for routes.
-
-        Docker's defaults put off the rules for data and health until `finalize_upgrade`, and sharers need those rules.
-        """
-        has_sharers = len(self.model.services) > len(SERVICE_NAMES)
-        defaults = Defaults.SAFE if has_sharers or self.rng.random() < 0.75 else Defaults.DOCKER
-        is_early = defaults is Defaults.DOCKER and get_cluster(self.cluster.store.view()).awaits_protections
-        self.model.update_protection(self.cluster, have_begun=not is_early)
-        if not is_early:
-            await self.finalize_upgrade()
+        """Switch the swarm's defaults, firewalls and settings for routes."""
+        defaults = Defaults.SAFE if self.rng.random() < 0.75 else Defaults.DOCKER
+        self.model.update_protection(self.cluster)
         before, cluster = self._specs(), get_cluster(self.cluster.store.view())
         spec = replace(cluster.spec, defaults=defaults, firewall=defaults is Defaults.SAFE)
         balancers = ProxyProtocolSpec(("198.51.100.1/32" if defaults is Defaults.SAFE else "198.51.100.2/32",))
@@ -113,16 +99,12 @@ class Operations(Actor):
         assert self._specs() == before, "rule 1: switching the defaults changed a service"
 
     async def finalize_upgrade(self) -> None:
-        """Raise the feature level, and acknowledge the changes that this causes."""
+        """Raise the feature level from the last release's, at which each run begins."""
         store = self.cluster.store
         if get_cluster(store.view()).feature_level == features.LEVEL:
             return
         self.model.log.append("the upgrade is finalized")
-        placed = (task.id for task in store.view().all(TASKS) if task.node_id and not task.hostname)
-        self.model.placed_without_hostnames.update(placed)
         await store.update(finalize_upgrade)
-        for service in list(store.view().all(SERVICES)):
-            await store.update(partial(_accept_protections, service.id))
 
     @operation(1)
     async def build_slowly(self) -> None:
@@ -159,8 +141,7 @@ class Operations(Actor):
         name, value = self.rng.choice(list(changes.items()))
         live = live._replace(**{name: value})
         if name == "is_restricted":
-            is_finalized = get_cluster(self.cluster.store.view()).feature_level >= features.LEVEL
-            live = live._replace(has_login=live.is_restricted and is_finalized)
+            live = live._replace(has_login=live.is_restricted)
         await self._change_live(self.rng.choice([ADMIN, DEPLOYER]), live)
 
     @operation(0.5)

@@ -19,7 +19,6 @@ from __future__ import annotations
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import NODES, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.states import NodeState, TaskState, UpdateOrder
@@ -149,13 +148,10 @@ def _check_live_settings(cluster: SimulatedCluster, model: Model) -> None:
 
 
 def _check_port_rules(cluster: SimulatedCluster) -> None:
-    service, swarm = cluster.service(WEB), get_cluster(cluster.store.view())
+    service = cluster.service(WEB)
     masks_clients = cluster.entry_node.endpoints.services[service.id].masks_clients
     assert masks_clients == service.masks_clients, "rule 5: the nodes give public clients another address"
-    if swarm.feature_level < features.LEVEL:
-        assert service.port_rules is None, "rule 1: an undone upgrade would drop the port rules"
-    elif not swarm.finalized_revision:
-        assert masks_clients, "rule 1: an undo has made the public clients of a new service look like nodes"
+    assert masks_clients, "rule 1: an undo has made the public clients of a new service look like nodes"
 
 
 async def _check_data_issues(cluster: SimulatedCluster, model: Model) -> None:

@@ -11,13 +11,12 @@ from contextlib import asynccontextmanager
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import CLUSTERS, NODES, TASKS
-from swarmpy.model import features
+from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.cluster.node import ManagerStatus
 from swarmpy.model.cluster.reboot import RebootStep
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import Availability
+from swarmpy.model.states import Availability, VolumeAffinity
 from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.model.workload.task import Task
 from swarmpy.rpc.convert import to_proto
@@ -95,12 +94,19 @@ class Shop:
     async def change(self, table, row_id: str, **changes) -> None:
         await self.cluster.store.update(lambda tx: tx.update(table, replace(tx.get(table, row_id), **changes)))
 
+    async def set_affinity(self, name: str, affinity: VolumeAffinity, **changes) -> None:
+        """Change a service's volume affinity, which restarts no task."""
+        old = self.cluster.service(name)
+        placement = replace(old.spec.task.placement, volume_affinity=affinity)
+        spec = to_proto(replace(old.spec, task=replace(old.spec.task, placement=placement), **changes))
+        await self.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+
     @asynccontextmanager
-    async def without_protections(self) -> AsyncIterator[None]:
-        """Go back to before the rules for data and health, to reach a state that they would have prevented."""
-        await Shop.change(self, CLUSTERS, "c", feature_level=features.LAST_LEVEL)
-        yield
-        await Shop.change(self, CLUSTERS, "c", feature_level=features.LEVEL)
+    async def without_groups(self) -> AsyncIterator[None]:
+        """Place sharers of a volume separately, to reach a state that a release before 0.9.0 may have left."""
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("swarmpy.manager.volumes.groups._group_of_several", lambda *_: None)
+            yield
 
     async def make_managers(self, *names: str) -> None:
         """Make these nodes the Raft group. The first is the leader."""

@@ -4,7 +4,6 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import TASKS
-from swarmpy.model import features
 from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.reasons import Reason
@@ -50,17 +49,13 @@ async def test_reboots_and_the_wait_for_a_dependency_use_up_no_attempt(rebooted,
 
 
 @pytest.mark.parametrize(
-    ("level", "is_safe", "policy", "reason"),
-    [
-        (features.LAST_LEVEL, False, TWICE, Reason.TASK_LOST),
-        (features.LEVEL, True, RestartPolicy(condition=RestartCondition.NONE), Reason.TASK_LOST),
-        (features.LEVEL, True, TWICE, Reason.NONE),
-    ],
-    ids=["Docker's defaults before finalization", "never restarted", "a crash"],
+    ("policy", "reason"),
+    [(RestartPolicy(condition=RestartCondition.NONE), Reason.TASK_LOST), (TWICE, Reason.NONE)],
+    ids=["never restarted", "a crash"],
 )
-async def test_the_restart_policy_holds_otherwise(level, is_safe, policy, reason):
-    async with new_world(level) as world:
-        await deploy_shop(world, policy, is_safe=is_safe)
+async def test_the_restart_policy_holds_otherwise(policy, reason):
+    async with new_world() as world:
+        await deploy_shop(world, policy)
         await end_tasks(world, "db", reason)
         await world.run(20)
         assert not any(task.is_wanted for task in world.cluster.tasks("web"))

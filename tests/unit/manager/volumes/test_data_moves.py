@@ -11,7 +11,6 @@ from swarmpy.manager.alerts.policy import ALERT_AFTER_S
 from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.volumes.data_moves import inherited_claims, node_warnings, spec_warnings
-from swarmpy.model import features
 from swarmpy.model.states import Availability, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.cluster import TaskBehavior
 from tests.support.volume_swarm import NFS, PER_SLOT, PREFER, database, three_nodes
@@ -97,18 +96,10 @@ async def test_a_paused_node_matters_only_to_an_update_that_replaces_the_task():
 
 
 @pytest.mark.parametrize(
-    ("fields", "warns"),
-    [
-        ({}, True),
-        ({"source": PER_SLOT}, False),
-        ({"options": NFS}, False),
-        ({"volume_affinity": VolumeAffinity.NONE}, False),
-    ],
+    "fields", [{}, {"source": PER_SLOT}, {"options": NFS}, {"volume_affinity": VolumeAffinity.NONE}]
 )
-async def test_replicas_that_share_a_local_volume_get_a_warning_until_the_upgrade_is_finalized(fields, warns):
-    async with three_nodes(features.LAST_LEVEL) as swarm:
-        assert bool(spec_warnings(swarm.store.view(), database(replicas=2, **fields), None)) is warns
-        await swarm.finalize()
+async def test_replicas_that_see_the_same_files_or_may_differ_get_no_warning(fields):
+    async with three_nodes() as swarm:
         assert not spec_warnings(swarm.store.view(), database(replicas=2, **fields), None)
 
 

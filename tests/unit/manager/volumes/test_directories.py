@@ -70,20 +70,19 @@ async def test_a_single_replica_waits_for_its_directory_until_it_is_released(awa
 
 
 @pytest.mark.parametrize(
-    ("spec", "settings"),
+    "spec",
     [
-        (database(REMOTE), {}),
-        (database("/srv/unreported"), {}),
-        (database("/etc/localtime"), {}),
-        (database("/var/run/docker.sock"), {}),
-        (database(LOCAL, **PREFER), {}),
-        (database(LOCAL, volume_affinity=VolumeAffinity.NONE), {}),
-        (database(LOCAL, replicas=2, max_replicas=2), {}),
-        (database(LOCAL), {"defaults": Defaults.DOCKER, "level": features.LAST_LEVEL}),
+        database(REMOTE),
+        database("/srv/unreported"),
+        database("/etc/localtime"),
+        database("/var/run/docker.sock"),
+        database(LOCAL, **PREFER),
+        database(LOCAL, volume_affinity=VolumeAffinity.NONE),
+        database(LOCAL, replicas=2, max_replicas=2),
     ],
 )
-async def test_other_services_still_move(spec, settings):
-    async with reporting_swarm(**settings) as swarm:
+async def test_other_services_still_move(spec):
+    async with reporting_swarm() as swarm:
         await start_on_c(swarm, spec)
         await swarm.set_node("c", state=NodeState.DOWN)
         assert "a" in swarm.nodes()
@@ -247,8 +246,8 @@ async def test_a_service_on_several_nodes_stays_spread():
         ("db", {}, [1], True),
         ("db", {}, [1, 0], True),
         ("db", {}, [2], True),
-        ("db", {"level": features.LAST_LEVEL}, [3, 0], False),
-        ("db", {"level": features.LAST_LEVEL}, [2], False),
+        ("db", {"is_apart": True}, [3, 0], False),
+        ("db", {"is_apart": True}, [2], False),
         ("db", {"image": "app"}, [1], False),
         ("db", {"max_replicas": 1}, [1], False),
         ("db", PREFER, [1], False),
@@ -258,14 +257,13 @@ async def test_a_service_on_several_nodes_stays_spread():
 )
 async def test_a_database_does_not_get_a_second_replica_by_mistake(source, fields, counts, is_refused):
     fields = {"image": "postgres", **fields}
-    level, postgres = fields.pop("level", features.LEVEL), partial(database, source, **fields)
-    async with reporting_swarm(level) as swarm:
+    is_apart, postgres = fields.pop("is_apart", False), partial(database, source, **fields)
+    async with reporting_swarm() as swarm:
         if source == "db":
             for node in "abc":
                 await swarm.report_volumes(node, "db")
         for count in counts:
-            await swarm.deploy(postgres(replicas=count))
-        await swarm.finalize()
+            await (swarm.deploy_apart if is_apart and count else swarm.deploy)(postgres(replicas=count))
         view = swarm.store.view()
         with pytest.raises(SwarmError, match="max_replicas_per_node") if is_refused else nullcontext():
             check_database_replicas(view, view.get(SERVICES, "db"), postgres(replicas=3))

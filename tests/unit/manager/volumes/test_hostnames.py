@@ -13,7 +13,6 @@ from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.hostnames import claimed_hostname
 from swarmpy.manager.volumes.location import locate
 from swarmpy.manager.volumes.reports import with_reports
-from swarmpy.model import features
 from swarmpy.model.states import Availability, Defaults, TaskState, UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from tests.support.store import put
@@ -21,8 +20,8 @@ from tests.support.volume_swarm import PER_SLOT, database, three_nodes
 
 
 @asynccontextmanager
-async def one_node(level=features.LEVEL, defaults=Defaults.SAFE):
-    async with three_nodes(level, defaults) as swarm:
+async def one_node(defaults=Defaults.SAFE):
+    async with three_nodes(defaults=defaults) as swarm:
         for name in "bc":
             await swarm.set_node(name, availability=Availability.PAUSE)
         yield swarm
@@ -48,26 +47,19 @@ async def test_each_replica_keeps_its_own_name_through_an_update_a_removal_and_a
             assert names(swarm, new_id) == first
 
 
-async def test_upgrade_adopts_the_name_of_the_running_task():
-    async with one_node(features.LAST_LEVEL, Defaults.DOCKER) as swarm:
-        await swarm.deploy(database())
+async def test_a_replica_without_a_stored_name_passes_on_its_default_one():
+    async with one_node() as swarm:
+        await swarm.deploy(database(volume_affinity=VolumeAffinity.NONE))
         old = swarm.newest()
-        await swarm.finalize()
+        await swarm.deploy(database())
         assert swarm.newest() == old and not old.hostname
         await swarm.deploy(database(image="db:2"))
         assert swarm.newest().hostname == default_task_hostname(old.id)
 
 
-@pytest.mark.parametrize(
-    ("settings", "fields"),
-    [
-        ({"defaults": Defaults.DOCKER, "level": features.LAST_LEVEL}, {}),
-        ({}, {"volume_affinity": VolumeAffinity.NONE}),
-        ({}, {"order": UpdateOrder.START_FIRST}),
-    ],
-)
-async def test_update_gives_a_new_name(settings, fields):
-    async with one_node(**settings) as swarm:
+@pytest.mark.parametrize("fields", [{"volume_affinity": VolumeAffinity.NONE}, {"order": UpdateOrder.START_FIRST}])
+async def test_update_gives_a_new_name(fields):
+    async with one_node() as swarm:
         await swarm.deploy(database(**fields))
         first = names(swarm)
         await swarm.deploy(database(image="db:2", **fields))

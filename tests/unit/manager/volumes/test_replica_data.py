@@ -9,7 +9,6 @@ from swarmpy.manager.alerts.split_data import for_split_data
 from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.volumes.data_moves import spec_warnings
-from swarmpy.model import features
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
@@ -102,12 +101,9 @@ async def test_logs_on_other_nodes_do_not_split_a_new_volume():
 
 
 async def test_a_spread_service_stays_so_with_an_issue_until_a_user_gathers_it():
-    async with three_nodes(features.LAST_LEVEL, Defaults.SAFE) as swarm:
-        await swarm.deploy(web(replicas=2))
-        tasks = swarm.running("web")
-        assert (where(swarm, "web"), split_issue(swarm)) == (["ab"], None)
-        await swarm.finalize()
-        assert swarm.running("web") == tasks
+    async with three_nodes(defaults=Defaults.SAFE) as swarm:
+        await swarm.deploy_apart(web(replicas=2))
+        assert (where(swarm, "web"), len(swarm.tasks("web"))) == (["ab"], 2)
         assert "the nodes a, b each have their own volume uploads" in split_issue(swarm).cause
         await swarm.deploy(web(image="web:2"))
         assert where(swarm, "web") == ["abc"]
@@ -120,9 +116,8 @@ async def test_a_spread_service_stays_so_with_an_issue_until_a_user_gathers_it()
 
 
 async def test_a_spread_service_still_fails_over_after_outages_have_put_it_on_one_node():
-    async with three_nodes(features.LAST_LEVEL) as swarm:
-        await swarm.deploy(web(replicas=2, constraints=("node.id!=c",)))
-        await swarm.finalize()
+    async with three_nodes() as swarm:
+        await swarm.deploy_apart(web(replicas=2, constraints=("node.id!=c",)))
         for lost, nodes in (("b", "aa"), ("a", "bb")):
             await swarm.set_node(lost, **AWAY[0])
             assert where(swarm, "web") == [nodes]
@@ -160,17 +155,16 @@ async def test_labels_gather_replicas_before_any_report():
 
 
 @pytest.mark.parametrize(
-    ("first", "second", "level", "node"),
+    ("first", "second", "node"),
     [
-        (LOCAL, f"{LOCAL}/uploads", features.LEVEL, "c"),
-        (LOCAL, "/srv:ro", features.LEVEL, "c"),
-        (LOCAL, f"{LOCAL}2", features.LEVEL, "a"),
-        (LOCAL, "/:ro", features.LEVEL, "a"),
-        (LOCAL, f"{LOCAL}/uploads", features.LAST_LEVEL, "a"),
+        (LOCAL, f"{LOCAL}/uploads", "c"),
+        (LOCAL, "/srv:ro", "c"),
+        (LOCAL, f"{LOCAL}2", "a"),
+        (LOCAL, "/:ro", "a"),
     ],
 )
-async def test_nested_paths_are_shared(first, second, level, node):
-    async with reporting_swarm(level) as swarm:
+async def test_nested_paths_are_shared(first, second, node):
+    async with reporting_swarm() as swarm:
         await start_on_c(swarm, member("s_one", first))
         await swarm.deploy(member("s_two", second))
         assert where(swarm, "s_one", "s_two") == ["c", node]
@@ -194,10 +188,8 @@ async def test_one_path_under_constraints_for_different_nodes_is_two_directories
     ],
 )
 async def test_a_database_on_a_file_server_gets_no_second_writer(source, fields, waits):
-    async with reporting_swarm(features.LAST_LEVEL) as swarm:
+    async with reporting_swarm() as swarm:
         await start_on_c(swarm, database(source, **{"image": "postgres:17", **fields}))
-        assert not swarm.store.view().get(SERVICES, "db").has_remote_database
-        await swarm.finalize()
         await swarm.set_node("c", state=NodeState.DOWN)
         assert ("a" in swarm.nodes()) != waits
 

@@ -10,7 +10,6 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.store.tables import VOLUME_CLAIMS
 from swarmpy.manager.volumes import recorder
-from swarmpy.model import features
 from swarmpy.model.states import Availability, NodeState, TaskState, UpdateOrder, UpdateState, VolumeAffinity
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from tests.support.cluster import TaskBehavior
@@ -72,10 +71,8 @@ async def test_a_rollback_to_another_volume_returns_to_its_node():
 
 
 async def test_services_that_use_one_volume_name_keep_their_own_nodes():
-    async with three_nodes(features.LAST_LEVEL) as swarm:
-        await swarm.deploy(database())
-        await swarm.deploy(database(name="other"))
-        await swarm.finalize()
+    async with three_nodes() as swarm:
+        await swarm.deploy_apart(database(), database(name="other"))
         await swarm.deploy(database(image="db:2"))
         assert (swarm.nodes(), swarm.nodes("other")) == (["a"], ["b"])
 

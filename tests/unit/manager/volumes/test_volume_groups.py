@@ -14,7 +14,6 @@ from swarmpy.manager.hooks.jobs import job_spec
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
-from swarmpy.model import features
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceMode
@@ -169,21 +168,18 @@ async def test_a_reader_that_is_created_first_finds_the_data_of_a_removed_stack(
         assert where(swarm, "nginx", "again") == ["cc", "cc"]
 
 
-async def test_finalizing_an_upgrade_moves_nothing_until_a_reader_is_replaced():
-    async with three_nodes(features.LAST_LEVEL) as swarm:
-        await deploy_all(swarm, app(), nginx())
-        before = swarm.running("app"), swarm.running("nginx")
-        await swarm.finalize()
-        assert (swarm.running("app"), swarm.running("nginx")) == before
+async def test_a_reader_that_runs_apart_moves_only_when_it_is_replaced():
+    async with three_nodes() as swarm:
+        await swarm.deploy_apart(app(), nginx())
+        assert len(swarm.tasks("app")) == len(swarm.tasks("nginx")) == 1
         assert where(swarm, "app", "nginx") == ["a", "b"]
         await swarm.deploy(nginx(image="v2"))
         assert where(swarm, "nginx") == ["a"]
 
 
 async def test_writers_with_data_on_different_nodes_stay_there_with_a_warning():
-    async with three_nodes(features.LAST_LEVEL) as swarm:
-        await deploy_all(swarm, app(), user("worker", "media"))
-        await swarm.finalize()
+    async with three_nodes() as swarm:
+        await swarm.deploy_apart(app(), user("worker", "media"))
         await deploy_all(swarm, user("worker", "media", image="v2"), app(image="v2"))
         assert where(swarm, "app", "worker") == ["a", "b"]
         (warning,) = spec_warnings(swarm.store.view(), swarm.service("app").spec, app())

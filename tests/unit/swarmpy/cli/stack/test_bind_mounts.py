@@ -5,6 +5,7 @@ import io
 import os
 import random
 import shlex
+from contextlib import contextmanager
 from functools import partial
 
 import pytest
@@ -24,10 +25,9 @@ from swarmpy.manager.api.payloads import read_plaintext
 from swarmpy.manager.policy.quotes import masked_lines
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model import features
 from swarmpy.model.access.users import Grant, Role
 from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
-from swarmpy.model.spec.payloads import archives, writable_archives
+from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE, archives, writable_archives
 from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, TaskState
@@ -343,16 +343,21 @@ async def test_mounts_count_together_against_the_limits(shop, monkeypatch):
     assert "api.volumes[0]: the stack mounts 7B of the project, and the limit is 6B" in await shop.run(status=1)
 
 
-async def test_files_become_writable_after_an_upgrade_without_a_restart(shop):
-    cluster = get_cluster(shop.api.store.view())
-    docker = replace(cluster.spec, defaults=Defaults.DOCKER)
+@contextmanager
+def sending_read_only():
+    """Send all files as read-only, as releases before 0.9.0 did in a swarm with Docker's defaults."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("swarmpy.deploy.packing.uploads.WRITABLE_ARCHIVE", READ_ONLY_ARCHIVE)
+        yield
+
+
+async def test_files_of_an_earlier_release_become_writable_without_a_restart(shop):
     shop.write("./site.conf:/a", "./site.conf:/b:ro")
-    specs = []
-    for level in (features.LAST_LEVEL, features.LEVEL):
-        current = get_cluster(shop.api.store.view())
-        await put(shop.api.store, CLUSTERS, replace(current, spec=docker, feature_level=level))
+    with sending_read_only():
         await shop.run()
-        specs.append(shop.service().spec)
+    specs = [shop.service().spec]
+    await shop.run()
+    specs.append(shop.service().spec)
     assert [writable_archives(one.task.container) for one in specs] == [[], ["/a"]]
     assert not replaces_tasks(*specs)
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model import features
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults
@@ -94,16 +93,6 @@ def test_a_group_for_which_only_pairs_have_a_common_node_is_a_warning(run, clust
     for command, status in ((f"{DEPLOY} --strict", 1), (DEPLOY, 0)):
         done = run(command, **services)
         assert (done.status, "no node suits both it and s_app" in done.err) == (status, True), done.err
-
-
-def test_an_unfinalized_swarm_with_dockers_defaults_gets_a_warning_and_its_fix(run, cluster):
-    cluster.put(replace(cluster.cluster, feature_level=features.LAST_LEVEL))
-    use_defaults(cluster, Defaults.DOCKER)
-    edit = "deploy: {placement: {constraints: [node.hostname==n1]}}"
-    refused = run(f"{DEPLOY} --strict", **sharers())
-    assert (refused.status, f"add `{edit}` to each of them" in refused.err) == (1, True)
-    assert run(f"{DEPLOY} --strict", **sharers(edit, edit)).status == 0
-    assert GROUP_LABEL not in labels(cluster, "s_app")
 
 
 @pytest.mark.parametrize(

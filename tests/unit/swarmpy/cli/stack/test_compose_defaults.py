@@ -5,7 +5,6 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.model import features
 from swarmpy.model.states import Defaults, RestartCondition
 from swarmpy.model.storage.image_volumes import for_one_replica, with_image_volumes
 
@@ -54,9 +53,7 @@ def test_service_that_may_run_once_is_not_restarted_after_success(manager, clust
 
 
 @pytest.mark.parametrize("defaults", [Defaults.SAFE, Defaults.DOCKER])
-@pytest.mark.parametrize("level", [features.LAST_LEVEL, features.LEVEL])
-def test_a_deployed_service_keeps_its_legacy_volumes(manager, cluster, defaults, level):
-    cluster.put(replace(cluster.cluster, feature_level=level))
+def test_a_deployed_service_keeps_its_legacy_volumes(manager, cluster, defaults):
     set_defaults(cluster, defaults)
     assert volumes(deploy(manager, cluster, "image: db, volumes: [/logs/data/]")) == {"/logs/data/": ""}
     (service,) = cluster.services.values()

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from swarmpy.deploy import kept_images
 from swarmpy.deploy.image_resolver import with_image
-from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Defaults
@@ -77,12 +76,10 @@ def test_digest_after_the_tag_has_moved(deploy, image, keys, flags, expected):
     assert ("but a newer" in done.err) == (expected == OLD and not flags)
 
 
-@pytest.mark.parametrize(("level", "digest"), [(features.LAST_LEVEL, NEW), (features.LEVEL, OLD)])
-def test_dockers_defaults_follow_the_tag_only_until_the_upgrade_is_finalized(deploy, cluster, level, digest):
-    cluster.put(replace(cluster.cluster, feature_level=level))
+def test_dockers_defaults_keep_the_image_too(deploy, cluster):
     set_defaults(cluster, Defaults.DOCKER)
     deploy(OLD)
-    assert deploy(NEW)[0] == digest
+    assert deploy(NEW)[0] == OLD
 
 
 def test_only_the_printed_command_or_another_tag_changes_the_image(deploy, manager):

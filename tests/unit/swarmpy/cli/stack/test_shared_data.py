@@ -3,9 +3,8 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.volumes.image_volumes import gets_image_volumes, record_image_volumes
-from swarmpy.model import features
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
+from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import UpdateOrder
@@ -49,12 +48,11 @@ async def test_the_plan_says_what_gathered_replicas_mean_for_failover(shop, sour
     assert "moves without its local data" in await shop.run(PLAN)
 
 
-@pytest.mark.parametrize(("level", "kept"), [(features.LEVEL, ("spread=node.id",)), (features.LAST_LEVEL, ())])
-async def test_a_preference_for_nodes_is_kept_once_the_upgrade_is_finalized(shop, level, kept):
-    await prepare(shop, level=level)
+async def test_a_preference_for_nodes_is_kept(shop):
+    await prepare(shop)
     write(shop, "web: {image: web, deploy: {placement: {preferences: [{spread: node.id}]}}}")
     await shop.run(f"{DEPLOY} --strict")
-    assert shop.service().spec.task.placement.preferences == kept
+    assert shop.service().spec.task.placement.preferences == ("spread=node.id",)
 
 
 @pytest.mark.parametrize("options", ["", ",volume-opt=type=nfs,volume-opt=device=:/db"])
@@ -132,9 +130,9 @@ async def test_the_managers_find_the_node_with_the_replicas_directory(shop):
 
 
 @pytest.mark.parametrize("stack", ["", f"--label {STACK_LABEL}=shop"])
-@pytest.mark.parametrize(("level", "empty", "status"), [(13, ["/srv/bd"], 1), (13, [], 0), (12, ["/srv/bd"], 0)])
-async def test_the_managers_refuse_an_empty_directory_in_place_of_data(shop, stack, level, empty, status):
-    await prepare(shop, level=level)
+@pytest.mark.parametrize(("empty", "status"), [(["/srv/bd"], 1), ([], 0)])
+async def test_the_managers_refuse_an_empty_directory_in_place_of_data(shop, stack, empty, status):
+    await prepare(shop)
     shop.api.node_paths, shop.api.empty_paths = {"a": ("/srv/db", "/srv/bd")}, {"a": empty}
     await shop.run(f"{CREATE} --name shop_db {stack} --mount type=bind,src=/srv/db,dst=/data db")
     await claim(shop, "shop_db", "/srv/db")
@@ -171,14 +169,6 @@ async def test_a_service_outside_a_stack_keeps_its_image_volume_until_it_is_remo
     await shop.api.store.update(lambda tx: tx.delete(TASKS, "db.1"))
     await shop.run(f"{CREATE} --name db {mount} db")
     assert (await report_image_volume(shop)).source != first.source
-
-
-async def test_image_volumes_outside_a_stack_begin_when_the_upgrade_is_finalized(shop):
-    await prepare(shop, level=features.LAST_LEVEL)
-    await shop.run(f"{CREATE} --name db redis:8")
-    view = shop.api.store.view()
-    (version,), (service,) = view.all(SERVICE_VERSIONS), view.all(SERVICES)
-    assert not gets_image_volumes(view, version) and not service.image_volumes
 
 
 @pytest.mark.parametrize("inherited", ["deploy: {update_config: {order: start-first}}", "CANARY"])
