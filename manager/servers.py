@@ -251,7 +251,6 @@ class GrpcServers:
             self.api_store,
             self.clock,
             self.random_bytes,
-            lambda: self.broker,
             self._address,
             self.status_reporter,
             self._demotion_blocker,

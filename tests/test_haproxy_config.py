@@ -14,19 +14,18 @@ RENDER = """
 import sys
 from swarmpy.worker.edge.config import Listener, render_config
 listeners = [Listener("0.0.0.0", 80, False), Listener("::", 443, True)]
-options = {"new_rules": False} if sys.argv[2:] else {}
-print(render_config(listeners, max_open_files=9000, user=(1, 1), public_https_port=int(sys.argv[1]), **options))
+print(render_config(listeners, max_open_files=9000, user=(1, 1), public_https_port=int(sys.argv[1])))
 """
 
 
 @pytest.mark.needs("git-history")
 @pytest.mark.parametrize("public_port", ["0", "443"], ids=["routes", "proxy-protocol"])
 def test_an_upgrade_from_the_last_release_does_not_restart_haproxy(tmp_path, public_port):
-    """Until the upgrade is finalized, both releases must want the same file, so that a rollback replaces nothing."""
+    """Both releases must want the same file, so that neither the upgrade nor its rollback replaces anything."""
     export_sources(RELEASES[max(RELEASES)], tmp_path, "swarmpy", "manager", "worker")
     arguments = ("-E", "-c", RENDER, public_port)
     released = subprocess.check_output([python_for(tmp_path), *arguments], cwd=tmp_path, text=True)
-    current = subprocess.check_output([sys.executable, *arguments, "unfinalized"], cwd=ROOT, text=True)
+    current = subprocess.check_output([sys.executable, *arguments], cwd=ROOT, text=True)
     assert current == released
 
 

@@ -57,7 +57,6 @@ from swarmpy.worker.host_faults.disk import NodeDisks, probes_for
 from swarmpy.worker.host_faults.monitor import ProgramMonitor
 from swarmpy.worker.host_faults.table import node_programs
 from swarmpy.worker.logs.catalog import LogCatalog
-from swarmpy.worker.logs.fifos import FifoPlacement
 from swarmpy.worker.logs.sending.drivers import LogDrivers
 from swarmpy.worker.logs.store import LogStore
 from swarmpy.worker.machine import hostname, routes
@@ -182,10 +181,14 @@ class TaskRuntime:
 
     def _make_log_store(self) -> LogStore:
         state_dir, drivers = self._node_env.state_dir, LogDrivers(self._clock, self._rng)
-        placement = FifoPlacement(
-            state_dir, is_held=lambda: self._task_host.holds_run_fifos, is_in_swarm=lambda: self._identity() is not None
+        return LogStore(
+            state_dir / "tasks",
+            self._clock,
+            None,
+            drivers,
+            self.processes,
+            holds_run_fifos=lambda: self._task_host.holds_run_fifos,
         )
-        return LogStore(state_dir / "tasks", self._clock, None, drivers, self.processes, placement=placement)
 
     def _probe_machine(self, no_network: str) -> MachineInfo:
         node_env = self._node_env

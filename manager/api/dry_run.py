@@ -73,7 +73,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         if not needs:
             visible = view if caller.is_admin else FilteredView(view, caller)
             response.notes.extend([*notes, *gathering_notes(view, spec, None if before is None else before.spec)])
-            response.notes.extend(port_notes(view, before, spec, has_file=bool(stack)))
+            response.notes.extend(port_notes(before, spec, has_file=bool(stack)))
             response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
             response.notes.extend(
                 renamed_stack_notes(visible, spec, view.all(VOLUME_TRANSFERS)) if before is None else ()

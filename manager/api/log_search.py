@@ -102,8 +102,7 @@ class LogsServicer(logs_pb2_grpc.LogsServicer):
         subject = resolve_current(view, request.ref) if current_only else _resolve(view, request.ref, request.stack)
         query, started_at = _to_query(request), self._clock.now()
         follow = request.follow and not 0 < request.until < started_at
-        # COMPAT(0.10.0): only the client of 0.8.0 reads `has_context`.
-        yield pb.SearchLogsResponse(has_context=True)  # tells the client that it has reached the leader
+        yield pb.SearchLogsResponse()  # tells the client that it has reached the leader
         with ExitStack() as trackers:
             with ExitStack() as open_requests:
                 tracker = trackers.enter_context(TaskTracker(self._store, subject, follow=follow))

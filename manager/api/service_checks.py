@@ -11,7 +11,6 @@ from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
-from swarmpy.manager.policy.port_access import unguarded_port_warnings
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
 from swarmpy.manager.volumes.data_moves import spec_warnings
@@ -142,7 +141,7 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
         )
     named = view.find(SERVICES, "name", spec.name)
     before = next((service.previous_spec if service.spec == spec else service.spec for service in named), None)
-    warnings += (*spec_warnings(view, spec, before), *unguarded_port_warnings(view, spec))
+    warnings += spec_warnings(view, spec, before)
     return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
 
 

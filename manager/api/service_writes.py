@@ -39,7 +39,7 @@ from swarmpy.manager.policy.history import (
     earlier_versions,
     inherited_source,
 )
-from swarmpy.manager.policy.port_access import next_port_rules, port_notes, with_restored_port_rules
+from swarmpy.manager.policy.port_access import port_notes, with_restored_port_rules
 from swarmpy.manager.policy.route_handovers import ports_to_keep
 from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
@@ -49,6 +49,7 @@ from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database
+from swarmpy.model.deploys.port_rules import rules_after_write
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.single_writers import with_one_writer
 from swarmpy.model.networking.endpoints import ServicePort
@@ -121,7 +122,7 @@ def create_service(
     tx.create(SERVICE_VERSIONS, _new_version(service_id, 1, mounted, target_ports(wanted), auth, now_s))
     service = record_sent_directories(tx, service)
     origin = VersionOrigin(user=current_caller().user, source=options.source)
-    rules = next_port_rules(tx, None, wanted)
+    rules = rules_after_write(None, wanted)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline, port_rules=rules)
     record_deploy(tx, deploy_id, None, service, now_s)
     return tx.create(SERVICES, update_job_runs(tx, service)), warnings
@@ -143,7 +144,7 @@ def update_service(
     warnings += _check_update(tx, service, resolved, options, now_s)
     if options.take_routes:
         _release_routes(tx, resolved, deploy_id, now_s)
-    guarded = msgspec.structs.replace(service, port_rules=next_port_rules(tx, service, resolved))
+    guarded = msgspec.structs.replace(service, port_rules=rules_after_write(service, resolved))
     replaced = replace_spec(tx, guarded, resolved, auth, now_s, source=options.source)
     if deploy_id:
         record_deploy(tx, deploy_id, service, replaced, now_s)
@@ -203,9 +204,7 @@ def restore_spec(
     check_ports(tx, resolved, service.id)  # before any write, since `stack rollback` then tries another service first
     _release_routes(tx, resolved, "", now_s)
     offer_routes(tx, service, resolved, specs_before_latest_deploy(tx, service.stack))
-    replaced = replace_spec(
-        tx, with_restored_port_rules(tx, service, restored_from), resolved, auth, now_s, restored_from
-    )
+    replaced = replace_spec(tx, with_restored_port_rules(service, restored_from), resolved, auth, now_s, restored_from)
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
 
@@ -214,7 +213,7 @@ def _notes(tx: Transaction, spec: ServiceSpec, service: Service | None, deploy_i
     if deploy_id:
         return []
     notes = [*overlap_notes(spec), *gathering_notes(tx, spec, None if service is None else service.spec)]
-    return [*notes, *port_notes(tx, service, with_one_writer(spec))]
+    return [*notes, *port_notes(service, with_one_writer(spec))]
 
 
 def _check_update(

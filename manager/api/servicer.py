@@ -26,7 +26,6 @@ from swarmpy.manager.api.data_versions import ConfigOrSecretUpdater
 from swarmpy.manager.api.deploys import checked_source
 from swarmpy.manager.api.dry_run import dry_run
 from swarmpy.manager.api.host_paths import FindPaths, PathLocator
-from swarmpy.manager.api.logs import LogSubscriptionBroker, read_logs
 from swarmpy.manager.api.mesh import MeshApi
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
@@ -91,7 +90,6 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         store: ApiStore,
         clock: Clock,
         random_bytes: RandomBytes,
-        broker: Callable[[], LogSubscriptionBroker],
         join_addr: str,
         consensus: RaftStatusReporter,
         demotion_blocker: DemotionCheck,
@@ -104,7 +102,6 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     ) -> None:
         self._scheduler, self._query_dns, self._list_issues = scheduler, query_dns, list_issues
         self._store, self._clock, self._reports = store, clock, reports
-        self._broker = broker
         self._join_addr = join_addr
         self._services = ServicesApi(store, clock, random_bytes, reports)
         self._paths = PathLocator(find_paths, store)
@@ -492,12 +489,6 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
 
     async def Watch(self, request: pb.WatchRequest, context: Any) -> AsyncIterator[pb.WatchResponse]:
         async for response in watch(self._store, request):
-            yield response
-
-    # COMPAT(0.10.0): the client of 0.8.0 calls this method. `SearchLogs` replaces it.
-    async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:
-        yield pb.LogsResponse()  # an empty first response tells the client that it has reached a manager
-        async for response in read_logs(self._store, self._broker(), request):
             yield response
 
 

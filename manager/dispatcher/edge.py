@@ -24,9 +24,9 @@ from swarmpy.manager.policy.routes import (
 )
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import CONFIGS, ISSUER_KEYS, NODES, ROUTE_HANDOVERS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model import features
-from swarmpy.model.cluster.node import Capability, Node
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.networking.certificate import ACME_ACCOUNT
 from swarmpy.model.networking.route import DEFAULT_EDGE, RouteSpec, TlsMode, closed_route
 from swarmpy.model.validate.route_options import page_problem
@@ -43,10 +43,6 @@ _OUTDATED_PROBLEM: Final = (
     "its release is too old for this swarm, so it may not support the options of routes or the PROXY protocol: upgrade "
     "the node, or exclude it with `--route-constraint`"
 )
-_IGNORED_OPTIONS_PROBLEM: Final = (
-    "its release ignores the headers, compression, redirects, rate limits and pages of routes, and responds with 503 "
-    "for services with forward auth: upgrade the node, or exclude it with `--route-constraint`"
-)
 _WITHOUT_ACME: Final = {
     name: value for name, value in msgspec.structs.asdict(DEFAULT_EDGE).items() if name.startswith("acme_")
 }
@@ -60,7 +56,7 @@ class _Route(NamedTuple):
     htpasswd_payload: str
     auth_service_id: str
     pages: tuple[bytes, bytes]
-    trusts_identity: bool  # COMPAT(0.10.0): a route of its service has forward auth
+    trusts_identity: bool  # a route of its service has forward auth
 
 
 class _Certificate(NamedTuple):
@@ -90,10 +86,9 @@ class EdgeSet:
         self._changed_at: dict[_Key, int] = {}  # oldest first, including removed entries
         self._complete_before = 0
         self._excluded_sources: tuple[str, ...] = ()
-        self._new_rules = False  # COMPAT(0.10.0)
         self._unknown_addresses_problem = ""
         self._changing_services: set[str] = set()
-        self._has_pages = self._has_forward_auth = self._has_new_options = False
+        self._has_pages = self._has_forward_auth = False
 
     def is_affected_by(self, commit: Commit) -> bool:
         """Return whether a commit may have changed the routes, or the service that gets a moving route's requests."""
@@ -114,8 +109,6 @@ class EdgeSet:
         """Return the routing problems that a node has because it, or another node, runs an outdated release."""
         if node.description.is_outdated:
             return (_OUTDATED_PROBLEM,)
-        if self._has_new_options and _ignores_options(node):  # COMPAT(0.10.0)
-            return (_IGNORED_OPTIONS_PROBLEM,)
         return (self._unknown_addresses_problem,) if self._unknown_addresses_problem else ()
 
     @property
@@ -129,7 +122,6 @@ class EdgeSet:
         specs = [entry.spec for entry in entries.values() if isinstance(entry, _Route)]
         self._has_pages = any(spec.config_names for spec in specs)
         self._has_forward_auth = any(spec.forward_auth for spec in specs)
-        self._has_new_options = any(spec.has_new_options for spec in specs)
         changed = [key for key, entry in entries.items() if self._entries.get(key) != entry]
         changed += self._entries.keys() - entries.keys()
         account = view.get(ISSUER_KEYS, ACME_ACCOUNT)
@@ -137,13 +129,12 @@ class EdgeSet:
         settings = msgspec.structs.replace(edge_settings(view), **_WITHOUT_ACME)
         excluded = excluded_sources(view)
         self._unknown_addresses_problem = unknown_addresses_problem(view, settings.proxy_protocol.sources)
-        new_rules = (cluster := find_cluster(view)) is not None and cluster.feature_level > features.LAST_LEVEL
-        shared = (settings, thumbprint, excluded, new_rules)
-        if not changed and shared == (self.settings, self._thumbprint, self._excluded_sources, self._new_rules):
+        shared = (settings, thumbprint, excluded)
+        if not changed and shared == (self.settings, self._thumbprint, self._excluded_sources):
             return False
         self.revision += 1
         self._entries = entries
-        self.settings, self._thumbprint, self._excluded_sources, self._new_rules = shared
+        self.settings, self._thumbprint, self._excluded_sources = shared
         for key in changed:
             self._changed_at.pop(key, None)
             self._changed_at[key] = self.revision
@@ -152,7 +143,7 @@ class EdgeSet:
         return True
 
     def update_since(
-        self, view: StoreView, revision: int, *, ignores_tls: bool = False, ignores_options: bool = False
+        self, view: StoreView, revision: int, *, ignores_tls: bool = False, ignores_auth: bool = False
     ) -> pb.EdgeUpdate:
         """Return the changes to routes and certificates for a node that is at `revision`; 0 gets a complete update.
 
@@ -165,14 +156,14 @@ class EdgeSet:
             settings=cast(types_pb2.EdgeSpec, to_proto(self.settings)),
             acme_thumbprint=self._thumbprint,
             excluded_sources=self._excluded_sources,
-            new_rules=self._new_rules,
+            new_rules=True,  # COMPAT(0.11.0): workers of 0.9.0 would return to the rules of 0.8.0
         )
         for host, path in self._entries if is_complete else self._keys_changed_since(revision):
             entry = self._entries.get((host, path))
             if isinstance(entry, _Route):
                 if ignores_tls and entry.spec.backend_tls:
                     entry = entry._replace(spec=msgspec.structs.replace(entry.spec, maintenance=True))
-                if ignores_options and entry.trusts_identity:
+                if ignores_auth and entry.trusts_identity:
                     entry = entry._replace(spec=closed_route(entry.spec))
                 update.routes.append(_route_message(view, entry))
             elif isinstance(entry, _Certificate):
@@ -222,7 +213,7 @@ class EdgeSubscription:
             if self._sent == edge.revision:
                 return None
             update = edge.update_since(
-                view, self._sent, ignores_tls=_ignores_backend_tls(node), ignores_options=_ignores_options(node)
+                view, self._sent, ignores_tls=_ignores_backend_tls(node), ignores_auth=_ignores_forward_auth(node)
             )
             self._sent, self._may_hold_routes = edge.revision, True
             return update
@@ -237,11 +228,16 @@ def _ignores_backend_tls(node: Node) -> bool:
 
     An outdated node keeps serving routes, so it gets such a route in maintenance mode, unless it supports the option.
     """
-    return node.description.is_outdated and "route-options" not in node.description.capabilities
+    return _predates(node, "0.4.0")
 
 
-def _ignores_options(node: Node) -> bool:  # COMPAT(0.10.0)
-    return Capability.FORWARD_AUTH not in node.description.capabilities
+def _ignores_forward_auth(node: Node) -> bool:
+    """Return whether a node would admit every client. It gets the routes of a service with forward auth closed."""
+    return _predates(node, "0.9.0")
+
+
+def _predates(node: Node, release: str) -> bool:
+    return node.description.is_outdated and version_key(node.description.engine_version) < version_key(release)
 
 
 def _read_entries(view: StoreView) -> Iterator[tuple[_Key, _Route | _Certificate]]:

@@ -18,8 +18,6 @@ from swarmpy.manager.policy.rollout_traffic import is_under_analysis, rollout_ba
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import ATTACHMENTS, CLUSTERS, NETWORKS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.model import features
-from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.deploys.port_rules import served_ports
 from swarmpy.model.networking.endpoints import (
@@ -134,7 +132,7 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
     )
 
 
-def node_address(node: Node | None, cluster: Cluster | None) -> NodeAddress | None:
+def node_address(node: Node | None) -> NodeAddress | None:
     """Return a node's data address; None if the node is gone or has none that other nodes may use."""
     if node is None:
         return None
@@ -154,7 +152,7 @@ def node_address(node: Node | None, cluster: Cluster | None) -> NodeAddress | No
         mesh=peer,
         ipv6_addresses=tuple(ipv6[:MAX_IPV6_ADDRESSES]),
         public_addresses=tuple(public[:MAX_IPV6_ADDRESSES]),
-        guards_processes=cluster is not None and cluster.feature_level >= features.PROTECTIONS,
+        guards_processes=True,
     )
 
 
@@ -215,7 +213,7 @@ class EndpointSet:
         self._nodes = {n.id: n for n in view.all(NODES)}
         self._cluster = find_cluster(view)
         self._node_addresses = EndpointRowChangeTracker(
-            {n.id: entry for n in self._nodes.values() if (entry := node_address(n, self._cluster)) is not None}
+            {n.id: entry for n in self._nodes.values() if (entry := node_address(n)) is not None}
         )
         self._mesh = self._published_mesh = mesh_config(self._cluster, self._nodes.values())
         self._peers_only: bytes | None = None
@@ -328,11 +326,9 @@ class EndpointSet:
                 self._nodes[node_change.id] = node_change.after
             else:
                 self._nodes.pop(node_change.id, None)
-            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after, self._cluster))
+            changed |= self._node_addresses.put(node_change.id, node_address(node_change.after))
         for cluster_change in cluster_changes:
             self._cluster = cluster_change.after
-            for node in self._nodes.values():  # COMPAT(0.10.0): finalization sets `guards_processes`
-                changed |= self._node_addresses.put(node.id, node_address(node, self._cluster))
         if node_changes or cluster_changes:
             before, self._mesh = self._mesh, mesh_config(self._cluster, self._nodes.values())
             changed |= self._mesh != before

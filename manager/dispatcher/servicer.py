@@ -245,7 +245,6 @@ class DispatcherServicer(dispatcher_pb2_grpc.DispatcherServicer):
             cluster_id=name.cluster_id,
             managers=self._dispatcher.managers(),
             data_path_port=self._dispatcher.spec.data_path_port,
-            acks_heartbeats=True,  # COMPAT(0.10.0): workers of 0.8.0 read it
             is_relayed=session.is_relayed,
         )
         return pb.ManagerMessage(welcome=welcome)

@@ -304,7 +304,7 @@ class WorkerSession:
         yield from self._log_settings_messages(cluster)  # first, since new tasks need the default log driver
         if not self._holds_tasks:
             for assignments in self._assignments.take_messages(view, endpoints.revision):
-                assignments.feature_level = cluster_level(view)  # COMPAT(0.10.0)
+                assignments.feature_level = cluster_level(view)  # COMPAT(0.11.0): workers of 0.9.0 read it
                 yield pb.ManagerMessage(assignments=assignments)
             self._wake_if_pending()  # any remaining assignments are built after these have been sent
         yield from self._cluster_messages(cluster, node, managers)

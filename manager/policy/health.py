@@ -12,8 +12,7 @@ from typing import Final
 from swarmpy.manager.policy.overlap import must_not_overlap
 from swarmpy.manager.policy.update_policy import is_trying_new_version, progress_deadline_s
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.protections import awaits_finalization
-from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime
@@ -51,7 +50,7 @@ def health_policy(view: StoreView, service: Service, task: Task) -> HealthPolicy
         is_restarted=spec.restart.condition is not RestartCondition.NONE,
         recovery_s=progress_deadline_s(service) if may_recover else 0.0,
         missed_deadlines=task.missed_deadlines,
-        tolerates_missing_program=not awaits_finalization(view),
+        tolerates_missing_program=True,
     )
 
 
@@ -69,9 +68,6 @@ def is_being_judged(service: Service) -> bool:
 
 def tasks_with_new_health_policy(view: StoreView, commit: Commit) -> Iterator[Task]:
     """Yield the tasks whose health policy a commit has changed."""
-    for cluster in commit.changes_to(CLUSTERS):  # COMPAT(0.10.0): the finalization sets `tolerates_missing_program`
-        if cluster.before and cluster.after and cluster.before.feature_level != cluster.after.feature_level:
-            yield from (task for task in view.all(TASKS) if task.is_wanted)
     for change in commit.changes_to(SERVICES):
         if change.before and change.after and _service_inputs(change.before) != _service_inputs(change.after):
             for task in (task for task in view.find(TASKS, "service_id", change.id) if task.is_wanted):

@@ -9,10 +9,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.remedies import allow_port, publish_options
-from swarmpy.manager.store.protections import awaits_finalization
-from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.deploys.port_rules import (
     database_ports,
     has_plain_port,
@@ -21,30 +18,23 @@ from swarmpy.model.deploys.port_rules import (
     rules_after_rollback,
     rules_after_write,
 )
-from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.networking.endpoints import PublishMode
-from swarmpy.model.networking.port_sources import is_restricted
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
-from swarmpy.model.workload.service import PortRules, Service
+from swarmpy.model.workload.service import Service
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
 
 _STACK_KEYS: Final = {"address": "host_ip", "protocol": "app_protocol", "proxy-protocol": "x-proxy-protocol"}
 """The options of `--publish` that have another name in a stack file."""
 
 
-def next_port_rules(view: StoreView, service: Service | None, spec: ServiceSpec) -> PortRules | None:
-    """Return the rules to store with a new spec. `service` is None for a new service."""
-    return None if awaits_finalization(view) else rules_after_write(service, spec)  # COMPAT(0.10.0): 0.8.0 drops them
-
-
-def with_restored_port_rules(view: StoreView, service: Service, restored_version: int) -> Service:
-    rules = service.port_rules or next_port_rules(view, service, service.spec)
+def with_restored_port_rules(service: Service, restored_version: int) -> Service:
+    rules = service.port_rules or rules_after_write(service, service.spec)
     return replace(service, port_rules=rules_after_rollback(rules, restored_version))
 
 
 def exposed_databases(view: StoreView, service: Service) -> list[PortSpec]:
     """Return the database ports that public clients reach, and about which the user has yet to decide."""
-    if not (ports := open_database_ports(service)) or awaits_finalization(view):
+    if not (ports := open_database_ports(service)):
         return []
     is_behind_ufw = cluster_spec(view).firewall and not (service.port_rules and service.port_rules.is_adopted)
     return [port for port in ports if port.mode is PublishMode.HOST or not is_behind_ufw]
@@ -59,14 +49,15 @@ def allow_edit(spec: ServiceSpec, port: PortSpec, source: str, *, has_file: bool
     return f"write its entry in `ports` as `{{{entry}, x-allow: [{source}]}}`"
 
 
-def port_notes(view: StoreView, service: Service | None, spec: ServiceSpec, *, has_file: bool = False) -> Iterator[str]:
+def port_notes(service: Service | None, spec: ServiceSpec, *, has_file: bool = False) -> Iterator[str]:
     """Yield what a write of `spec` changes for the public clients of the service's ports.
 
     Args:
         has_file: the spec comes from a stack file that swarmpy reads. Docker's tools would ignore our keys in it.
     """
-    if not spec.endpoint.ports or (rules := next_port_rules(view, service, spec)) is None:
+    if not spec.endpoint.ports:
         return
+    rules = rules_after_write(service, spec)
     edit = partial(allow_edit, spec, has_file=has_file)
     known = database_ports(service.spec) if service else ()
     for port in database_ports(spec):
@@ -87,17 +78,3 @@ def port_notes(view: StoreView, service: Service | None, spec: ServiceSpec, *, h
             f"public clients of the published ports of {spec.name} now appear as {PUBLIC_CLIENT_ADDRESS}, not as a "
             "node: if the application must trust them, add that address to its list. A rollback undoes this"
         )
-
-
-def unguarded_port_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
-    """Yield a warning if some nodes ignore the restrictions of the service's ports.
-
-    COMPAT(0.10.0): only nodes of 0.8.0 do.
-    """
-    is_guarded = database_ports(spec) or any(is_restricted(port.allow) for port in spec.endpoint.ports)
-    if is_guarded and not awaits_finalization(view):
-        versions = {node.name: node.description.engine_version for node in view.all(NODES)}
-        if names := sorted(
-            name for name, text in versions.items() if text and version_key(text) <= version_key(LAST_RELEASE)
-        ):
-            yield f"its ports are open to any client on {', '.join(names[:5])}: run `swarmpy swarm upgrade --assemble`"

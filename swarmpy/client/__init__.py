@@ -227,8 +227,6 @@ if TYPE_CHECKING:
     from swarmpy.reasons import Reason as Reason
     from swarmpy.util.clock import Clock as Clock
 
-    ReleasePolicy = RolloutPolicy  # COMPAT(0.10.0): see `_FORMER_NAMES`
-    Written = ServiceWriteResult
     __all__: list[str]
 
 _EXPORTS_BY_MODULE: Final = {
@@ -314,8 +312,6 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.reasons": "Reason",
     "swarmpy.compose.diff.versions": "VersionDiff",
 }
-# COMPAT(0.10.0): the manual of 0.8.0 shows these names.
-_FORMER_NAMES: Final = {"ReleasePolicy": "RolloutPolicy", "Written": "ServiceWriteResult"}
 
 if not TYPE_CHECKING:  # type checkers use the imports above
     _MODULES: Final = {name: module for module, names in _EXPORTS_BY_MODULE.items() for name in names.split()}
@@ -323,8 +319,7 @@ if not TYPE_CHECKING:  # type checkers use the imports above
 
     def __getattr__(name: str) -> object:
         """Import a public name on first use; most programs and all commands need only a few of them."""
-        current = _FORMER_NAMES.get(name, name)
-        if current not in _MODULES:
+        if name not in _MODULES:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-        found = globals()[name] = getattr(importlib.import_module(_MODULES[current]), current)
+        found = globals()[name] = getattr(importlib.import_module(_MODULES[name]), name)
         return found

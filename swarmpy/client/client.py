@@ -236,12 +236,12 @@ class Client:
             since, until: Unix timestamps; 0 is no limit.
         """
         from swarmpy.api.v1 import logs_pb2
-        from swarmpy.client.log_search import of_current_tasks, search_logs
+        from swarmpy.client.log_search import search_logs
 
         request = logs_pb2.SearchLogsRequest(
             ref=ref, follow=follow, tail=tail, since=since, until=until, current_only=True
         )
-        return of_current_tasks(search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request), self.tasks)
+        return search_logs(self._transport.control(logs_pb2, "Logs"), self._call, request)
 
     def search_logs(
         self,

@@ -19,8 +19,6 @@ from swarmpy.client.results import (
     Tokens,
     UnlockKeys,
 )
-from swarmpy.errors import precondition
-from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.base import Model
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens
@@ -109,11 +107,6 @@ class ClusterCalls:
 
         A mesh that is on is turned off, which replaces the tasks that have ports. That needs a swarm of one node.
         """
-        # COMPAT(0.10.0): a leader of the last release would take the request for an update of the settings.
-        if (await self.get(timeout_s=timeout_s)).cluster.feature_level < features.MESH_CHOICE:
-            raise precondition(
-                "the mesh can be declined once the swarm's upgrade is finalized: see `swarmpy swarm upgrade`"
-            )
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), decline_mesh=True)
         return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 

@@ -68,11 +68,8 @@ class CommandRuns:
                     cursors[task.id].prepare_replay()
                     async with aclosing(self._search_logs(task.id, since=cursors[task.id].since)) as batches:
                         async for batch in batches:
-                            # COMPAT(0.10.0): a leader of 0.8.0 asks every node for a task's log.
-                            unrelated = {str(node) for node in batch.missing if node.node_id != task.node_id}
-                            warnings = tuple(warning for warning in batch.warnings if warning not in unrelated)
-                            if (lines := tuple(skip_duplicates(batch.lines, cursors))) or warnings:
-                                on_output(LogBatch(lines, warnings))
+                            if (lines := tuple(skip_duplicates(batch.lines, cursors))) or batch.warnings:
+                                on_output(LogBatch(lines, batch.warnings))
                 if not job.runs[-1].is_active:
                     if task is None or task.exit_code is None:
                         raise precondition(f"the command did not run to its end: {_cause(job, task)}")

@@ -13,14 +13,12 @@ from swarmpy.api.v1 import logs_pb2 as pb
 from swarmpy.client.call import Caller
 from swarmpy.client.log_duplicates import skip_duplicates
 from swarmpy.client.log_lines import LogBatch, LogLine, MissingNode, PurgedLogs
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import SwarmError
 from swarmpy.model.logs.position import LogCursor
 from swarmpy.model.logs.search import LogPage
-from swarmpy.util.suppress import suppress_code
 
 if TYPE_CHECKING:
     from swarmpy.api.v1.logs_pb2_grpc import LogsAsyncStub  # exists only in the type stubs
-    from swarmpy.client.tasks import Tasks
 
 PURGE_TIMEOUT_S: Final = 90.0
 _PAGE_DECODER: Final = msgspec.msgpack.Decoder(LogPage)
@@ -62,30 +60,6 @@ async def search_logs(stub: LogsAsyncStub, call: Caller, request: pb.SearchLogsR
             # Context lines from before `since` may not have been sent yet, so resume each task at its own last line.
             if cursor.since > since or has_context:
                 request.task_since[task_id] = cursor.since
-
-
-async def of_current_tasks(batches: AsyncGenerator[LogBatch], tasks: Tasks) -> AsyncGenerator[LogBatch]:
-    """Yield the result of a search without the stored lines of tasks that have been removed.
-
-    COMPAT(0.10.0): a leader of 0.8.0 ignores `current_only`.
-    """
-    exists: dict[str, bool] = {}
-    is_live = False
-    async with aclosing(batches):
-        async for batch in batches:
-            for task_id in () if is_live else {line.task_id for line in batch.lines} - exists.keys():
-                exists[task_id] = await _task_exists(tasks, task_id)
-            lines = tuple(line for line in batch.lines if is_live or exists[line.task_id])
-            is_live = is_live or batch.caught_up
-            if lines or batch.warnings:
-                yield msgspec.structs.replace(batch, lines=lines)
-
-
-async def _task_exists(tasks: Tasks, task_id: str) -> bool:
-    with suppress_code(Code.NOT_FOUND):
-        await tasks.get(task_id)
-        return True
-    return False
 
 
 async def purge_logs(stub: LogsAsyncStub, call: Caller, ref: str) -> PurgedLogs:

@@ -132,13 +132,13 @@ class HaproxyRunner:
         )
 
     def _start_successor(self, sockets: str) -> None:
-        """Start the successor. It gets the listening sockets from the UNIX socket `sockets`, if that is set."""
+        """Start the successor. It gets the listening sockets from the UNIX socket `sockets`."""
         self._abandon_successor()
         directory, name = os.path.split(self._config_path)
         if not (argv := haproxy.command_line(os.path.join(directory, haproxy.SUCCESSOR_DIRECTORY, name))):
             raise RequestError("failed", "HAProxy's successor has no configuration")
         # With `-sf`, HAProxy makes the old process release its ports just before it binds them.
-        self._successor.set_command([*argv, *(("-x", sockets) if sockets else ("-sf", str(self.current.pid)))])
+        self._successor.set_command([*argv, "-x", sockets])
         self._successor.start_once()
 
     def _promote(self, admin_socket: str) -> None:

@@ -13,7 +13,6 @@ import signal
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434
 _MFD_CLOEXEC = 1
-_SYS_PIDFD_GETFD = 438
 _MCL_CURRENT, _MCL_ONFAULT = 1, 4
 
 
@@ -30,11 +29,6 @@ def pidfd_send_signal(pidfd: int, signum: int) -> None:
         signal.pidfd_send_signal(pidfd, signum)
     else:
         _call_libc("syscall", _SYS_PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
-
-
-def pidfd_getfd(pidfd: int, descriptor: int) -> int:
-    """Return a copy of another process's descriptor. Raises OSError."""
-    return _call_libc("syscall", _SYS_PIDFD_GETFD, pidfd, descriptor, 0)
 
 
 def memfd_create(name: str) -> int:

@@ -117,7 +117,6 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "GetTask ListTasks": Policy(Runs.READ, Role.VIEWER, "view tasks", nodes=Nodes.READERS),
         "GetNetwork ListNetworks": Policy(Runs.READ, Role.VIEWER, "view networks", nodes=Nodes.READERS),
         "GetConfig ListConfigs GetSecret ListSecrets": Policy(Runs.READ, Role.VIEWER, "view configs and secrets"),
-        "Logs": Policy(Runs.LEADER, Role.LOG_READER, "read logs"),  # COMPAT(0.10.0)
         "AskNameServer": Policy(Runs.LEADER, Role.OPERATOR, "resolve names in tasks"),
         "UpdateService RestartService": Policy(Runs.LEADER, Role.OPERATOR, "update services"),
         "RebalanceService ControlUpdate": Policy(Runs.LEADER, Role.OPERATOR, "update services"),

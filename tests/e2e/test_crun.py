@@ -21,7 +21,6 @@ from swarmpy.daemon.node_file import NodeConfigFile
 from swarmpy.model.spec.service_spec import Isolation, Mount, Resources
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes
-from swarmpy.worker.logs.fifos import FINALIZED_MARKER
 from tests.support.container_rig import ContainerRig, RigWorker
 from tests.support.container_tasks import IMAGE, task
 from tests.support.images import busybox_image, directory, write_layout_tar
@@ -191,7 +190,6 @@ async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path:
     async with Cluster(network=Namespaces(), environ=environ) as cluster:
         node = cluster.manager
         assert " Default Runtime: crun\n" in (await node.cli("info")).out
-        await until((node.state_dir / FINALIZED_MARKER).exists, what="the worker knows the feature level")
         await node.cli("load", "--input", str(tmp_path / "image.tar"))
         command = "until [ -e /go ]; do sleep 0.05; done; echo last words"
         flags = ("--detach", "--name=one", "--pids-limit=50", "--oom-score-adj=100")

@@ -102,7 +102,6 @@ OBJECT_CALLS = {
     "GetSecret": (VIEWER, by_ref("data")),
     "ListTaskStats": (VIEWER, lambda t: {"service": t.name("web")}),
     "GetStatsHistory": (VIEWER, lambda t: {"service": t.name("web"), "since_s": 60}),
-    "Logs": (LOG_READER, by_ref("web")),
     "SearchLogs": (LOG_READER, by_ref("web")),
     "QuoteLogs": (LOG_READER, lambda t: {"ref": t.task_id}),
     "AskNameServer": (OPERATOR, lambda t: {"task_id": t.task_id, "query": b"\0\1\1\0\0\1" + bytes(6) + b"\0\0\1\0\1"}),
@@ -233,7 +232,7 @@ class Team(Swarm):
                 with suppress(grpc.RpcError, asyncio.InvalidStateError):  # the call has ended, which `read` reports
                     await call.write(request.SerializeToString())
                     await call.done_writing()
-            responses = 2 if method.name in ("Logs", "SearchLogs") else 1  # the first is only a greeting
+            responses = 2 if method.name == "SearchLogs" else 1  # the first is only a greeting
             for _ in range(responses):
                 await call.read()
         except grpc.RpcError as error:

@@ -131,7 +131,7 @@ def control_servicer(
         raise SwarmError(Code.UNAVAILABLE, "this manager has no scheduler and no workers")
 
     status = RaftStatusReporter(store, node_id, no_logs, {})
-    parts = (no_logs, JOIN_ADDRESS, status, reason_manager_is_needed, unavailable, unavailable)
+    parts = (JOIN_ADDRESS, status, reason_manager_is_needed, unavailable, unavailable)
     return ControlServicer(
         api_store,
         clock,

@@ -115,7 +115,6 @@ class ScriptedWorker:
         welcome: bool = True,
         edge: bool = False,
         release: str = "",
-        markers: tuple[str, ...] = (),
         firewall_problems: tuple[str, ...] = (),
         program_faults: tuple[ProgramFault, ...] = (),
         **fields: Any,
@@ -125,7 +124,7 @@ class ScriptedWorker:
         description = NodeDescription(
             hostname="host",
             engine_version=release,
-            capabilities=(*map(str, capabilities), *markers),
+            capabilities=tuple(map(str, capabilities)),
             firewall_problems=firewall_problems,
             program_faults=program_faults,
         )

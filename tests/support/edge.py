@@ -172,7 +172,6 @@ class EdgeRig:
         self.supervisor = ProcessSupervisor(directory / "run" / config)
         self.saved_endpoints = EndpointsUpdate(revision=0, complete=True)
         self.clock = SkippingClock()
-        self.new_rules = True
         self.woken: list[str] = []
         self.service = ServiceEndpoint("web", "web")
         self.directory = directory
@@ -238,7 +237,6 @@ class EdgeRig:
             ],
             certificates=certificates,
             excluded_sources=excluded_sources,
-            new_rules=self.new_rules,
         )
         self.controller.put(update)
         await self._wait_for(lambda: self.controller.status[0] == update.revision)

@@ -54,7 +54,7 @@ class ProcessSupervisor:
         directory = self._config.with_name(haproxy.SUCCESSOR_DIRECTORY)
         if step == "start":
             _, *arguments = haproxy.command_line(str(directory / self._config.name))
-            sockets = ("-x", fields["sockets"]) if fields["sockets"] else ("-sf", str(self.current.pid))
+            sockets = ("-x", fields["sockets"])
             self._successor = await self._start([self.successor_program, *arguments, *sockets])
         elif step == "promote":
             (directory / fields["admin_socket"]).rename(self._config.with_name(Path(haproxy.SOCKET).name))

@@ -78,14 +78,13 @@ class DataPlaneBalancer(ListenerRegistry, BackendRegistry, Protocol):
 class EventLoopLagMeter:
     """Measures event loop lag: how late a periodic sleep wakes up.
 
-    Measuring starts with the first call of `pop_max_s`. `total_s` is the cumulative lag.
+    Measuring starts with the first call of `pop_max_s`.
     """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._max_s = 0.0
         self._was_read = asyncio.Event()
-        self.total_s = 0.0
 
     def pop_max_s(self) -> float:
         """Return the maximum event loop lag since the last call, in seconds."""
@@ -102,7 +101,6 @@ class EventLoopLagMeter:
             await self._clock.sleep(delay_s)
             late_s = max(0.0, self._clock.monotonic() - due_s)
             self._max_s = max(self._max_s, late_s)
-            self.total_s += late_s
 
 
 class DataPlane:
@@ -285,9 +283,6 @@ class DataPlane:
 
     def hello(self) -> Hello:
         return Hello(
-            counts_traffic=True,
-            counts_versions=True,
-            avoids_nodes=True,
             dns_address=self._data_address,
             dns_port=self._dns.port,
             vip_prefix=self._zone.vip_prefix,
@@ -310,7 +305,7 @@ class DataPlane:
             dns=dict(names),
             balancer=tuple(self._balancer.counters()),
             loop_lag_max_s=self._lag.pop_max_s(),
-            loop_lag_total_s=self._lag.total_s,
+            loop_lag_total_s=0.0,
             rss_bytes=resident_bytes(),
         )
 

@@ -150,10 +150,6 @@ class Hello(Message, frozen=True):
     vip_prefix: str
     cluster_id: str
     revision: int
-    # COMPAT(0.10.0): a worker of 0.8.0 uses these features only if its data plane announces them.
-    counts_traffic: bool = False
-    counts_versions: bool = False
-    avoids_nodes: bool = False
 
 
 class Applied(Message, frozen=True):
@@ -204,8 +200,8 @@ class Counters(Message, frozen=True):
     dns: dict[str, int]
     balancer: tuple[TrafficCounterRow, ...]
     loop_lag_max_s: float
-    loop_lag_total_s: float  # COMPAT(0.10.0): only workers of 0.8.0 need it, to decode this struct
     rss_bytes: int
+    loop_lag_total_s: float | None = None  # COMPAT(0.11.0): workers of 0.9.0 need a number here to decode this struct
 
 
 class TrafficCounts(Message, frozen=True):

@@ -48,22 +48,17 @@ The host is the server name in TLS.
 """
 POOL_NAME_MARKER: Final = "named-connections"
 """The description of an HAProxy whose servers need `POOL_NAME_OPTIONS`. Those added at run time do not inherit them."""
-NEW_RULES_MARKER: Final = "expose-fd listeners"  # COMPAT(0.10.0): the last release's configuration lacks this text
 _RESERVED_FILES: Final = 200
 _MAX_CLIENT_SHARE: Final = 4  # one client address may hold a quarter of all connections
 _INDEX_KIB: Final = 4  # for HAProxy's index of a message
 _ADDED_HEADERS_KIB: Final = 12  # `tune.maxrewrite` in haproxy.cfg
-_TLS_OPTIONS: Final = f" ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn "
+_TLS_OPTIONS: Final = f' ssl crt {PLACEHOLDER_FILE} crt-list {CERTIFICATE_LIST} alpn "$SWARMPY_ALPN"'
 
 # Read the templates on import. An upgrade may replace the files under a running worker, and the new templates would not
 # match the worker's code.
 _CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("haproxy.cfg").read_text())
 _RELAY_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("relay.cfg").read_text())
 _SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath(SCRIPT_FILE).read_text())
-# COMPAT(0.10.0): the templates of 0.8.0, which must not be edited. They are in use until an upgrade is finalized, so
-# that neither the upgrade nor its rollback replaces HAProxy.
-_OLD_CONFIG_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("last_release.cfg").read_text())
-_OLD_SCRIPT_TEMPLATE: Final = Template(files("swarmpy.worker.edge").joinpath("last_release.lua").read_text())
 
 
 class Listener(NamedTuple):
@@ -167,7 +162,6 @@ def render_config(
     user: tuple[int, int] | None,
     large_headers: bool = True,
     public_https_port: int = 0,
-    new_rules: bool = True,
     admin_socket: str = ADMIN_SOCKET,
 ) -> str:
     """Return the configuration. Its paths are relative to HAProxy's working directory.
@@ -175,12 +169,11 @@ def render_config(
     Args:
         user: the user and group ID to switch to, in a chroot, once the ports are bound.
         public_https_port: if it is set, the listeners require the PROXY protocol, and redirects name this port.
-        new_rules: if it is off, the result is the configuration of the last release, byte for byte.
     """
     connections = min(MAX_CONNECTIONS, (max_open_files - _RESERVED_FILES) // 3)
     https_port = public_https_port or next((listener.port for listener in listeners if listener.tls), 443)
     header_kib = LARGE_HEADER_LIMIT_KIB if large_headers else HEADER_LIMIT_KIB
-    text = (_CONFIG_TEMPLATE if new_rules else _OLD_CONFIG_TEMPLATE).substitute(
+    text = _CONFIG_TEMPLATE.substitute(
         _field_fetches("site", "var(txn.site)", Site._fields, "|")
         | _field_fetches("option", "var(txn.options)", RouteOptions._fields, "|")
         | _field_fetches("guard", "var(txn.guard_options)", RouteOptions._fields, "|")
@@ -194,16 +187,16 @@ def render_config(
         open_files=3 * connections + _RESERVED_FILES,
         client_connections=connections // _MAX_CLIENT_SHARE,
         is_behind_relay=int(bool(public_https_port)),
-        binds="\n    ".join(_bind_lines(listeners, user, is_behind_relay=bool(public_https_port), new_rules=new_rules)),
+        binds="\n    ".join(_bind_lines(listeners, user, is_behind_relay=bool(public_https_port))),
         https_port="" if https_port == 443 else f":{https_port}",
         client_timeout_ms=CLIENT_TIMEOUT_S * 1000,
         grpc_timeout_ms=GRPC_TIMEOUT_S * 1000,
-        buffer_bytes=(header_kib + _INDEX_KIB + (_ADDED_HEADERS_KIB if new_rules else 4)) * 1024,  # COMPAT(0.10.0)
+        buffer_bytes=(header_kib + _INDEX_KIB + _ADDED_HEADERS_KIB) * 1024,
         placeholder_name=PLACEHOLDER_NAME,
         health_path=HEALTH_PATH,
         cookie=STICKY_COOKIE,
         script=SCRIPT_FILE,
-        script_checksum=binascii.crc32(render_script(is_jailed=user is not None, new_rules=new_rules).encode()),
+        script_checksum=binascii.crc32(render_script(is_jailed=user is not None).encode()),
     )
     if public_https_port:
         # A client of the PROXY protocol ports is relayed to a second frontend, so it uses two of HAProxy's connections.
@@ -213,18 +206,17 @@ def render_config(
         for slot in range(MAX_ROUTES)
         for name, settings in zip(backend_names(slot), (_HTTP_SETTINGS, _GRPC_SETTINGS), strict=True)
     }
-    if new_rules:
-        backends |= {backend_names(slot)[0]: (*_HTTP_SETTINGS, *option_rules.GZIP_SETTINGS) for slot in GZIP_SLOTS}
+    backends |= {backend_names(slot)[0]: (*_HTTP_SETTINGS, *option_rules.GZIP_SETTINGS) for slot in GZIP_SLOTS}
     return text + "".join(
         "\n    ".join((f"backend {name} from tasks", *settings, _USE_PINNED_SERVER)) + "\n"
         for name, settings in backends.items()
     )
 
 
-def render_script(*, is_jailed: bool, new_rules: bool = True) -> str:
+def render_script(*, is_jailed: bool) -> str:
     """Return the Lua actions."""
     directory = "" if is_jailed else JAIL_DIRECTORY
-    return (_SCRIPT_TEMPLATE if new_rules else _OLD_SCRIPT_TEMPLATE).substitute(
+    return _SCRIPT_TEMPLATE.substitute(
         auth_socket=f"{directory}/{AUTH_SOCKET}",
         wake_socket=f"{directory}/{WAKE_SOCKET}",
         wait_s=WAIT_FOR_TASK_S,
@@ -269,14 +261,14 @@ def _private_socket_options(user: tuple[int, int] | None) -> str:
     return f"accept-proxy mode 600{f' uid {user[0]}' if user else ''}"
 
 
-def _bind_lines(
-    listeners: Sequence[Listener], user: tuple[int, int] | None, *, is_behind_relay: bool, new_rules: bool
-) -> list[str]:
-    tls = _TLS_OPTIONS + ('"$SWARMPY_ALPN"' if new_rules else "h2,http/1.1")
+def _bind_lines(listeners: Sequence[Listener], user: tuple[int, int] | None, *, is_behind_relay: bool) -> list[str]:
     if not is_behind_relay:
-        return [_bind_address(listener) + (tls if listener.tls else "") for listener in listeners]
+        return [_bind_address(listener) + (_TLS_OPTIONS if listener.tls else "") for listener in listeners]
     options = _private_socket_options(user)
-    return [f"bind unix@{JAIL_DIRECTORY}/http.sock {options}", f"bind unix@{JAIL_DIRECTORY}/https.sock {options}{tls}"]
+    return [
+        f"bind unix@{JAIL_DIRECTORY}/http.sock {options}",
+        f"bind unix@{JAIL_DIRECTORY}/https.sock {options}{_TLS_OPTIONS}",
+    ]
 
 
 def _bind_address(listener: Listener) -> str:

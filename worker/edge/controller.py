@@ -28,7 +28,7 @@ from swarmpy.worker.edge.admission import ADMISSION_MAPS, LocalSourceReader, des
 from swarmpy.worker.edge.config import COUNTER_TABLES
 from swarmpy.worker.edge.handover import Snapshot
 from swarmpy.worker.edge.health import RouteHealthCheck
-from swarmpy.worker.edge.maps import RouteTable, build_table, has_loaded_routes
+from swarmpy.worker.edge.maps import build_table, has_loaded_routes
 from swarmpy.worker.edge.plan import (
     HaproxyContents,
     Server,
@@ -115,8 +115,8 @@ class EdgeController:
         self._writer = BackgroundWriter()
         self._state = self._saved = None if state_path is None else load_state(state_path)
         self._revision = 0
-        self._table = self._build_table(self._state or EMPTY)
-        self._predecessors = Predecessors(process.supervisor, self._state or EMPTY)
+        self._table = build_table(self._state or EMPTY)
+        self._predecessors = Predecessors(process.supervisor)
         self._failed_replacement: _FailedReplacement | None = None
         self._endpoints = EndpointTable()
         self._has_endpoints = False
@@ -161,19 +161,10 @@ class EdgeController:
     def set_state(self, new: EdgeState, revision: int) -> None:
         old = self._state or EMPTY
         if msgspec.structs.replace(new, certificates=old.certificates) != old:
-            self._table = self._build_table(new)
+            self._table = build_table(new)
         self._state, self._revision = new, revision
         self._is_stale = True
         self._wake.set()
-
-    def _build_table(self, state: EdgeState) -> RouteTable:
-        """Return the table for the rules that HAProxy runs, which are the old ones until it has been replaced."""
-        self._table_has_new_rules = self._process.has_new_rules
-        return build_table(msgspec.structs.replace(state, new_rules=self._process.has_new_rules))
-
-    def _follow_rules(self) -> None:  # COMPAT(0.10.0)
-        if self._table_has_new_rules != self._process.has_new_rules:
-            self._table, self._is_stale = self._build_table(self._state or EMPTY), True
 
     def on_session_start(self) -> None:
         """Forget the revision of the routes, which has no meaning in a new session."""
@@ -331,7 +322,7 @@ class EdgeController:
                 await self._sync_admission(state)
                 if await self._replace(contents):
                     contents = await self._reconcile()
-                await self._predecessors.poll(self._loaded or state)
+                await self._predecessors.poll()
                 busy = await self._drain(contents)
                 problems += [self._failed_replacement.problem] if self._failed_replacement else []
                 problems += self._rejected.values()
@@ -359,13 +350,9 @@ class EdgeController:
         """Have HAProxy run on the right ports, or stop it if there are no routes. Return the problems."""
         before = self._process.configured
         try:
-            problems = await self._process.configure(
-                state.settings if state.routes else None, self._publishers(state), new_rules=state.new_rules
-            )
+            problems = await self._process.configure(state.settings if state.routes else None, self._publishers(state))
         except SwarmError as error:
             return [f"cannot start or stop HAProxy: {error.message}"]
-        finally:
-            self._follow_rules()
         if self._process.configured != before:
             self._available_s, self._is_starting = self._clock.monotonic(), True
         return problems
@@ -386,7 +373,6 @@ class EdgeController:
         admission = {name: await self._api.read_map(name) for name in ADMISSION_MAPS}
         known = self._certificate_texts | _wanted_certificates(self._state or EMPTY)
         certificates = {name: known[name] for name in self._certificates if name in known}
-        old_state = None if process.has_new_rules else self._loaded or self._state
         try:
             pid, api = await process.replace(settings, Snapshot(contents, admission, certificates, self._source()))
         except SwarmError as error:
@@ -394,10 +380,9 @@ class EdgeController:
             self._failed_replacement = _FailedReplacement(settings, self._clock.monotonic() + REPLACE_RETRY_S, problem)
             return False
         log.info("haproxy_replaced", old_pid=pid)
-        self._predecessors.add(pid, Predecessor(api, old_state))
+        self._predecessors.add(pid, Predecessor(api))
         self._contents = self._failed_replacement = None
         self._traffic_reading = self._route_reading = _Reading(self._clock.monotonic(), {})  # the counters start again
-        self._follow_rules()
         return True
 
     async def _restart_if_due(self) -> list[str]:

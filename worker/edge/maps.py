@@ -30,9 +30,7 @@ from dataclasses import dataclass
 from ipaddress import ip_network
 from typing import Final
 
-from msgspec.structs import replace
-
-from swarmpy.model.networking.route import RouteSpec, TlsMode, closed_route
+from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES
 from swarmpy.worker.edge.config import MAX_ROUTES, RouteOptions, Site
 from swarmpy.worker.edge.option_maps import has_usual_response_headers, identity_headers, option_entries
@@ -51,7 +49,6 @@ CUT_OFF: Final = "cut_off"
 _HOST: Final = re.compile(r"(\*\.)?[a-z0-9_.-]{1,253}")
 _PATH: Final = re.compile(r"/[A-Za-z0-9._~/-]{0,1024}")
 _ID: Final = re.compile(r"[A-Za-z0-9_-]{1,64}")
-_OLD_FIELDS: Final = RouteOptions._fields.index("request_headers")  # COMPAT(0.10.0)
 _MAX_TIMEOUT_MS: Final = 2**31 - 1
 
 
@@ -72,8 +69,6 @@ def build_table(state: EdgeState) -> RouteTable:
     """Return the route table for a state. Routes are validated again here, although the managers have done so."""
     valid = [route for route in state.routes.values() if _is_valid(route)]
     problems, identity = tuple(_problems(state, valid)), identity_headers(valid)
-    if not state.new_rules:  # COMPAT(0.10.0)
-        valid, identity = [_for_old_rules(route, route.service_id in identity) for route in valid], {}
     # Routes beyond the limit stay in the maps and get a 503. If they were left out, their requests would go to a
     # route with a shorter path prefix.
     routes = {route.id: route for route in valid}
@@ -88,11 +83,10 @@ def build_table(state: EdgeState) -> RouteTable:
     ):
         spec, key = route.spec, route.spec.address + "/"
         maps["routes"][key] = route_id
-        if state.new_rules:
-            maps["ports"][route_id] = str(spec.port)
+        maps["ports"][route_id] = str(spec.port)
         entries = option_entries(route, identity.get(route.service_id, ()))
         if any(options := _option_fields(route, entries, has_identity=route.service_id in identity)):
-            maps["options"] |= entries | {route_id: "|".join(options if state.new_rules else options[:_OLD_FIELDS])}
+            maps["options"] |= entries | {route_id: "|".join(options)}
         maps["allow"].update((f"{route_id}/{prefix}", PRESENT) for cidr in spec.allow for prefix in hex_prefixes(cidr))
         if spec.host in guarded:
             maps["guards"][key.lower()] = route_id if _is_guarded(spec) else "-"
@@ -123,15 +117,8 @@ def _problems(state: EdgeState, valid: list[Route]) -> Iterator[str]:
         yield f"this node cannot serve the routes {invalid[:500]}: remove them, or upgrade the node"
     if len(valid) > MAX_ROUTES:
         yield f"a node serves at most {MAX_ROUTES} routes, but there are {len(valid)}: remove some"
-    if not state.new_rules and any(route.spec.has_new_options for route in valid):  # COMPAT(0.10.0)
-        yield "until HAProxy is replaced, it ignores new options of routes, and closes services with forward auth"
     if (count := sum(route.spec.compress for route in valid)) > MAX_COMPRESSED_ROUTES:
         yield f"a node compresses at most {MAX_COMPRESSED_ROUTES} routes, but {count} have that option: remove some"
-
-
-def _for_old_rules(route: Route, has_forward_auth: bool) -> Route:
-    spec = replace(route.spec, compress=False)
-    return replace(route, spec=closed_route(spec) if has_forward_auth else spec)
 
 
 def has_loaded_routes(settings: Container[str]) -> bool:

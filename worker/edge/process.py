@@ -12,7 +12,6 @@ import resource
 import socket
 import time
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -36,7 +35,6 @@ from swarmpy.worker.edge.handover import Snapshot, Supervisor
 from swarmpy.worker.edge.maps import MAP_NAMES
 from swarmpy.worker.edge.port_holders import PortHolders
 from swarmpy.worker.edge.runtime_api import HeldRuntimeApi
-from swarmpy.worker.edge.socket_lending import with_lent_listeners
 
 _NOBODY: Final = 65534
 _USER_PATTERN: Final = re.compile(r"^ *uid (\d+)\n *gid (\d+)$", re.MULTILINE)
@@ -50,7 +48,6 @@ class ProcessSettings(NamedTuple):
     listeners: list[Listener]
     large_headers: bool
     public_https_port: int = 0
-    new_rules: bool = True
 
 
 class Publisher(NamedTuple):
@@ -150,7 +147,6 @@ class HaproxyProcess:
         self._directory = self._config_path.parent
         self._user = _find_user(self._config_path)
         self._listeners = self._read_listeners()
-        self.has_new_rules = config.NEW_RULES_MARKER in self._read_config()  # COMPAT(0.10.0)
         self._configured: ProcessSettings | None = None  # the settings of the HAProxy that swarmpyd is known to run
         self._successor: ProcessSettings | None = None  # the settings that await a replacement of the running process
         self._successor_directory = self._directory / haproxy.SUCCESSOR_DIRECTORY
@@ -196,9 +192,7 @@ class HaproxyProcess:
         make_directory(self.auth_socket.parent)
         self.auth_socket.parent.chmod(0o711)
 
-    async def configure(
-        self, settings: EdgeSpec | None, publishers: Sequence[Publisher] = (), *, new_rules: bool = True
-    ) -> list[str]:
+    async def configure(self, settings: EdgeSpec | None, publishers: Sequence[Publisher] = ()) -> list[str]:
         """Have HAProxy run on the ports in `settings`, or stop it if that is None. Return the problems with ports.
 
         A running HAProxy keeps its settings until `replace` or `restart` is called.
@@ -220,14 +214,14 @@ class HaproxyProcess:
             problems |= {listener: errno.EADDRINUSE for listener in listeners if listener.port in diverted}
         self.closed_ports = sorted({listener.port for listener in problems})
         large_headers = settings is not None and settings.has_large_headers
-        wanted = ProcessSettings(listeners, large_headers, public_https_port, new_rules)
+        wanted = ProcessSettings(listeners, large_headers, public_https_port)
         if wanted == self._configured:
             self._successor = None
         elif listeners and self._is_running() and (wanted == self._successor or await self._differs(wanted)):
             self._successor = wanted
         else:
             await asyncio.to_thread(self._write_files, wanted)
-            self._listeners, self.has_new_rules = listeners, wanted.new_rules
+            self._listeners = listeners
             await self.supervisor.sync()
             self._configured, self._successor = wanted, None
             with contextlib.suppress(OSError):  # on a read-only disk; a killed worker may have left private keys there
@@ -246,7 +240,7 @@ class HaproxyProcess:
                 pid = (await self.supervisor.step("status"))["pid"]
                 old = await HeldRuntimeApi.connect(self.admin_socket)
                 on_failure.callback(old.close)
-                await self._hand_over(pid, settings, snapshot)
+                await self._hand_over(settings, snapshot)
                 on_failure.pop_all()
         except (SwarmError, OSError) as error:
             message = f"cannot replace HAProxy, so the old process keeps serving: {error}"
@@ -264,20 +258,16 @@ class HaproxyProcess:
 
     def _set_running(self, settings: ProcessSettings) -> None:
         self._configured, self._successor = settings, None
-        self._listeners, self.has_new_rules = settings.listeners, settings.new_rules
+        self._listeners = settings.listeners
 
-    async def _hand_over(self, pid: int, settings: ProcessSettings, snapshot: Snapshot) -> None:
+    async def _hand_over(self, settings: ProcessSettings, snapshot: Snapshot) -> None:
         name, directory = handover.new_admin_socket(), self._successor_directory
 
         def render() -> dict[str, str]:
             return handover.loaded_files(self._render_files(settings, name), self._config_path.name, snapshot)
 
-        start = partial(handover.start_successor, self.supervisor, directory / name)
         async with handover.successor_files(directory, await asyncio.to_thread(render)):
-            if self.has_new_rules:
-                await start(f"../{config.ADMIN_SOCKET}")
-            else:
-                await with_lent_listeners(pid, directory / "old.sock", start)
+            await handover.start_successor(self.supervisor, directory / name, f"../{config.ADMIN_SOCKET}")
             # After a crash, swarmpyd starts an empty HAProxy from these files, and never one with outdated routes.
             await asyncio.to_thread(self._write_files, settings)
             await self.supervisor.step("promote", admin_socket=name)
@@ -326,7 +316,7 @@ class HaproxyProcess:
     def _render_files(self, settings: ProcessSettings, admin_socket: str = config.ADMIN_SOCKET) -> dict[str, str]:
         """Return the files of an empty HAProxy by name, with the configuration last."""
         files = dict.fromkeys((config.CERTIFICATE_LIST, *(f"{name}.map" for name in (*MAP_NAMES, *ADMISSION_MAPS))), "")
-        files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None, new_rules=settings.new_rules)
+        files[config.SCRIPT_FILE] = config.render_script(is_jailed=self._user is not None)
         files[option_rules.SCRIPT_FILE] = option_rules.render_script("" if self._user else config.JAIL_DIRECTORY)
         files[option_rules.LOGIN_CACHE_FILE] = ""
         files[config.PLACEHOLDER_FILE] = _new_placeholder_pem(time.time())
@@ -341,7 +331,6 @@ class HaproxyProcess:
             user=self._user,
             large_headers=settings.large_headers,
             public_https_port=settings.public_https_port,
-            new_rules=settings.new_rules,
             admin_socket=admin_socket,
         )
         # HAProxy cannot change the source address of its servers. So a new address adds a line to the configuration

@@ -137,8 +137,8 @@ class RuntimeApi:
 
     async def read_map(self, name: str) -> dict[str, str]:
         lines = await self._query(("show", "map", f"{name}.map"))
-        if lines and lines[0].startswith("Unknown map"):  # COMPAT(0.10.0): the last release's rules lack the new maps
-            return {}
+        if lines and lines[0].startswith("Unknown map"):  # the controller then restarts the process
+            raise SwarmError(Code.FAILED_PRECONDITION, "HAProxy runs the rules of an outdated release")
         rows = (line.split(" ") for line in lines)
         return {key: value for _pointer, key, value in rows}
 

@@ -50,19 +50,12 @@ class Route(Model, frozen=True):
         """The route's name in HAProxy's maps."""
         return short_digest(f"{self.service_id} {self.spec.address}")
 
-    @property
-    def restrictions(self) -> tuple[object, ...]:
-        """Everything that decides which clients the route admits."""
-        return self.spec.allow, self.spec.basic_auth, self.htpasswd, self.spec.forward_auth, self.spec.auth_headers
-
 
 class EdgeState(Model, frozen=True):
     """Everything that the leader has sent: routes by address, and PEM texts (chain, then key) by host.
 
     `excluded_sources` are the addresses (CIDR) of nodes and containers. They may not send PROXY protocol headers,
     although they lie within the allowed source ranges.
-
-    `new_rules` is off until the upgrade from the last release is finalized. HAProxy then keeps that release's rules.
     """
 
     settings: EdgeSpec = DEFAULT_EDGE
@@ -70,7 +63,7 @@ class EdgeState(Model, frozen=True):
     routes: dict[str, Route] = msgspec.field(default_factory=dict)
     certificates: dict[str, str] = msgspec.field(default_factory=dict)
     excluded_sources: tuple[str, ...] = ()
-    new_rules: bool = False  # COMPAT(0.10.0)
+    new_rules: bool = False  # COMPAT(0.11.0): without it in the saved state, 0.9.0 replaces HAProxy after a rollback
 
     @property
     def http1_hosts(self) -> set[str]:
@@ -113,7 +106,7 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
         routes=routes,
         certificates=certificates,
         excluded_sources=tuple(update.excluded_sources),
-        new_rules=update.new_rules,
+        new_rules=True,
     )
 
 

@@ -163,11 +163,10 @@ class PortGuard:
         ports = [port for own in self._host_mode.values() for port in own.values() if is_restricted(port.allow)]
         ports += guard_plan.ingress_ports(self._services.values(), self._shared)
         ufw = await asyncio.to_thread(_ufw_rules) if any(port.allow == CLOSED_BY_DEFAULT for port in ports) else ()
-        guards_processes = any(row.guards_processes for row in self._rows.nodes.values())
         plan = GuardPlan(
             restricted=group((port, guard_plan.port_sources(port, ufw, passes_ufw=self._passes_ufw)) for port in ports),
             masked=group((port, ()) for port in guard_plan.masked_ports(self._services.values())),
-            private=frozenset(guard_plan.process_ports(self._services, tasks) if guards_processes else ()),
+            private=frozenset(guard_plan.process_ports(self._services, tasks) if self._rows.nodes else ()),
         )
         return plan if plan == _NO_RULES else plan._replace(nodes=self._rows.addresses), ports
 

@@ -25,7 +25,7 @@ from swarmpy.worker.concurrency.subprocess_jobs import ForkServerClient
 from swarmpy.worker.logs.archive import LogArchive
 from swarmpy.worker.logs.buffer import LogBuffer, LogWriteThread
 from swarmpy.worker.logs.error_line import MAX_LINE_BYTES, MAX_LINES, choose_error_line
-from swarmpy.worker.logs.fifos import FifoPlacement, fifo_directory, run_directory
+from swarmpy.worker.logs.fifos import fifo_directory, run_directory
 from swarmpy.worker.logs.file import LogFile, LogOptions, log_options
 from swarmpy.worker.logs.format import LineSplitter, Stream
 from swarmpy.worker.logs.reader import LogReadExecutor
@@ -196,14 +196,15 @@ class LogStore:
         drivers: LogDrivers | None = None,
         processes: ForkServerClient | None = None,
         thread: LogWriteThread | None = None,
-        placement: FifoPlacement | None = None,
+        holds_run_fifos: Callable[[], bool] = lambda: False,
     ) -> None:
         """
         Args:
             executor: the executor for reading logs back; None creates a dedicated thread.
             processes: subprocesses for reading long logs.
             drivers: forwards lines to log receivers while `run` runs; None uses the host's default sockets.
-            placement: None keeps all FIFOs in the tasks' directories.
+            holds_run_fifos: returns whether the task host holds FIFOs under `run/` open while the worker is down. An
+                older one does not, and it keeps its release until the machine reboots.
         """
         self.read_executor = LogReadExecutor(executor)
         self.processes = processes or ForkServerClient()
@@ -211,7 +212,7 @@ class LogStore:
         self.archive = LogArchive(tasks_directory.with_name("logs"), clock)
         self.requests = RequestLogStore(tasks_directory.with_name("requests"), lambda: self.archive.settings, clock)
         self.is_confined: Callable[[str], bool] = lambda _: False
-        self.placement = placement
+        self.holds_run_fifos = holds_run_fifos
         self._thread = thread or LogWriteThread()
         self._tasks = tasks_directory
         self._clock = clock
@@ -339,7 +340,7 @@ class LogStore:
         self.directory(task_id).mkdir(exist_ok=True)
         task_directory = self._tasks / task_id
         # Existing FIFOs stay where they are, since they may be open.
-        if self.placement is not None and self.placement.uses_run_directory and not _has_fifos(task_directory):
+        if self.holds_run_fifos() and not _has_fifos(task_directory):
             run_directory(task_directory).mkdir(mode=0o700, parents=True, exist_ok=True)
         _create_fifos(fifo_directory(task_directory), owner)
 

@@ -24,7 +24,7 @@ from swarmpy import __version__
 from swarmpy.daemon.installation import find_installation
 from swarmpy.daemon.node_file import parse_resources
 from swarmpy.errors import SwarmError
-from swarmpy.model.cluster.node import RELEASE_MARKERS, Capability, NodeDescription, Platform
+from swarmpy.model.cluster.node import Capability, NodeDescription, Platform
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.util import lenient_json
 
@@ -70,7 +70,7 @@ class MachineInfo:
 
     def describe(self) -> NodeDescription:
         """Return the node description. It always includes the data plane capability."""
-        capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE, *RELEASE_MARKERS}
+        capabilities = {*self.capabilities, *self.permissions, Capability.DATA_PLANE}
         return NodeDescription(
             hostname=self.hostname,
             platform=self.platform,
@@ -114,8 +114,6 @@ def detect_machine(
         missing[Capability.LOW_PORTS] = f"swarmpyd does not run as root, so ports below {first_port} cannot be bound"
     present = frozenset(Capability) - missing.keys() - {Capability.DATA_PLANE, Capability.PRIVILEGED, Capability.REBOOT}
     present -= {Capability.EDGE}  # it depends on HAProxy, so `MachineInfo.with_routes` adds it
-    if containers:
-        present -= {Capability.SWARM_IMAGES}
     if find_installation(sys.executable) is None:
         present -= {Capability.UPGRADE}
     machine = platform.machine()

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec.structs import replace
 
 from swarmpy.model.cluster.firewall import FirewallReport
-from swarmpy.model.cluster.node import KEPT_RELEASE_MARKER, Capability, NodeDescription
+from swarmpy.model.cluster.node import Capability, NodeDescription
 from swarmpy.model.networking.mesh import MeshReport
 from swarmpy.util.backoff import exponential_s
 from swarmpy.util.clock import Clock, until_tick_s
@@ -22,7 +22,7 @@ from swarmpy.worker.session.session import Session
 if TYPE_CHECKING:
     from swarmpy.worker.volume.plugins.drivers import VolumeDrivers
 
-_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.FORWARD_AUTH, KEPT_RELEASE_MARKER)
+_KEPT_WHILE_LEAVING: Final = (Capability.DATA_PLANE, Capability.EDGE, Capability.FORWARD_AUTH)
 """The capabilities that a leaving node still advertises.
 
 The node needs them to drain connections, and to keep its routes across a reboot.

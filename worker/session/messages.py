@@ -123,7 +123,7 @@ def hello(
             endpoints_applied=pb.EndpointsApplied(revision=applied[0], busy=applied[1]),
             manager_addr=manager_addr,
             feature_level=feature_level,
-            # COMPAT(0.10.0): without these two, managers of 0.8.0 open no tunnel and send no probe.
+            # Managers tell an outdated node by the absence of these two.
             supports_tunnels=True,
             answers_probes=True,
             clone_id=clone_id,
@@ -137,7 +137,7 @@ def newer_root_hello(hostname: str, *, clone_id: str, state_mark: bytes) -> pb.W
     return pb.WorkerMessage(
         hello=pb.Hello(
             description=types_pb2.NodeDescription(hostname=hostname),
-            answers_probes=True,  # COMPAT(0.10.0): managers of 0.8.0 read it
+            answers_probes=True,
             clone_id=clone_id,
             state_mark=state_mark,
             has_newer_root=True,
@@ -174,7 +174,6 @@ def goodbye(*, is_join_aborted: bool = False) -> pb.WorkerMessage:
 
 
 def heartbeat() -> pb.WorkerMessage:
-    # COMPAT(0.10.0): managers of 0.8.0 acknowledge a heartbeat only on request.
     return pb.WorkerMessage(heartbeat=pb.Heartbeat(wants_ack=True))
 
 
@@ -193,7 +192,7 @@ def local_volumes(report: VolumeReport) -> pb.WorkerMessage:
     copies = [cast(pb.VolumeCopy, to_proto(copy)) for copy in report.copies.values()]
     volumes = pb.LocalVolumeNames(
         names=report.copies,
-        has_identities=True,  # COMPAT(0.10.0): without it, managers of 0.8.0 ignore `copies`
+        has_identities=True,
         copies=copies,
         removed=report.removed,
         directories=report.directories,

@@ -615,8 +615,6 @@ class Session:
                 self._callbacks.security(messages.security_from_proto(message.security))
 
     def _assign(self, message: pb.Assignments) -> None:
-        if self._logs.placement is not None:  # COMPAT(0.10.0)
-            self._logs.placement.set_feature_level(message.feature_level)
         batch = messages.batch_from_proto(message)
         tasks, self._known = resolve(batch, self._known)
         self._runner.apply(diff(self._runner.assignments, batch, tasks))

@@ -170,7 +170,7 @@ class HealthMonitor:
     ) -> MissingProgram | None:
         """Return the state of a task that lacks its check's program; None if the result is an ordinary one."""
         health, policy, now_s = tracked.health, tracked.assignment.health, self._clock.monotonic()
-        if not result.missing_program or policy is None or not policy.tolerates_missing_program:
+        if not result.missing_program or policy is None:
             return None
         known = health.missing
         is_listening = health.has_passed or (known is not None and known.decision.is_last_resort)

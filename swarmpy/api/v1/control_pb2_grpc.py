@@ -335,11 +335,6 @@ class ControlStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.WatchRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.WatchResponse.FromString,
                 _registered_method=True)
-        self.Logs = channel.unary_stream(
-                '/swarmpy.api.v1.Control/Logs',
-                request_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.LogsRequest.SerializeToString,
-                response_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.LogsResponse.FromString,
-                _registered_method=True)
 
 
 class ControlServicer:
@@ -731,14 +726,6 @@ class ControlServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
-    def Logs(self, request, context):
-        """Streams the output of a service or a task from the workers, merged in order of arrival.
-        COMPAT(0.10.0): the client of 0.8.0 calls it.
-        """
-        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
-        context.set_details('Method not implemented!')
-        raise NotImplementedError('Method not implemented!')
-
 
 def add_ControlServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -1041,11 +1028,6 @@ def add_ControlServicer_to_server(servicer, server):
                     servicer.Watch,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.WatchRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.WatchResponse.SerializeToString,
-            ),
-            'Logs': grpc.unary_stream_rpc_method_handler(
-                    servicer.Logs,
-                    request_deserializer=swarmpy_dot_api_dot_v1_dot_control__pb2.LogsRequest.FromString,
-                    response_serializer=swarmpy_dot_api_dot_v1_dot_control__pb2.LogsResponse.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -2668,33 +2650,6 @@ class Control:
             '/swarmpy.api.v1.Control/Watch',
             swarmpy_dot_api_dot_v1_dot_control__pb2.WatchRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_control__pb2.WatchResponse.FromString,
-            options,
-            channel_credentials,
-            insecure,
-            call_credentials,
-            compression,
-            wait_for_ready,
-            timeout,
-            metadata,
-            _registered_method=True)
-
-    @staticmethod
-    def Logs(request,
-            target,
-            options=(),
-            channel_credentials=None,
-            call_credentials=None,
-            insecure=False,
-            compression=None,
-            wait_for_ready=None,
-            timeout=None,
-            metadata=None):
-        return grpc.experimental.unary_stream(
-            request,
-            target,
-            '/swarmpy.api.v1.Control/Logs',
-            swarmpy_dot_api_dot_v1_dot_control__pb2.LogsRequest.SerializeToString,
-            swarmpy_dot_api_dot_v1_dot_control__pb2.LogsResponse.FromString,
             options,
             channel_credentials,
             insecure,

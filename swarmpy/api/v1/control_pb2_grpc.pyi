@@ -123,10 +123,6 @@ class ControlStub:
     """Streams changes after `since`, in commit order. The first response is sent immediately and reports the revision
     reached.
     """
-    Logs: _grpc.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _control_pb2.LogsResponse]
-    """Streams the output of a service or a task from the workers, merged in order of arrival.
-    COMPAT(0.10.0): the client of 0.8.0 calls it.
-    """
 
 @_typing.type_check_only
 class ControlAsyncStub(ControlStub):
@@ -217,10 +213,6 @@ class ControlAsyncStub(ControlStub):
     Watch: _aio.UnaryStreamMultiCallable[_control_pb2.WatchRequest, _control_pb2.WatchResponse]  # type: ignore[assignment]
     """Streams changes after `since`, in commit order. The first response is sent immediately and reports the revision
     reached.
-    """
-    Logs: _aio.UnaryStreamMultiCallable[_control_pb2.LogsRequest, _control_pb2.LogsResponse]  # type: ignore[assignment]
-    """Streams the output of a service or a task from the workers, merged in order of arrival.
-    COMPAT(0.10.0): the client of 0.8.0 calls it.
     """
 
 class ControlServicer(metaclass=_abc_1.ABCMeta):
@@ -669,16 +661,6 @@ class ControlServicer(metaclass=_abc_1.ABCMeta):
     ) -> _typing.Union[_abc.Iterator[_control_pb2.WatchResponse], _abc.AsyncIterator[_control_pb2.WatchResponse]]:
         """Streams changes after `since`, in commit order. The first response is sent immediately and reports the revision
         reached.
-        """
-
-    @_abc_1.abstractmethod
-    def Logs(
-        self,
-        request: _control_pb2.LogsRequest,
-        context: _ServicerContext,
-    ) -> _typing.Union[_abc.Iterator[_control_pb2.LogsResponse], _abc.AsyncIterator[_control_pb2.LogsResponse]]:
-        """Streams the output of a service or a task from the workers, merged in order of arrival.
-        COMPAT(0.10.0): the client of 0.8.0 calls it.
         """
 
 def add_ControlServicer_to_server(servicer: ControlServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -385,7 +385,6 @@ class Welcome(_message.Message):
     CLUSTER_ID_FIELD_NUMBER: _builtins.int
     MANAGERS_FIELD_NUMBER: _builtins.int
     DATA_PATH_PORT_FIELD_NUMBER: _builtins.int
-    ACKS_HEARTBEATS_FIELD_NUMBER: _builtins.int
     IS_RELAYED_FIELD_NUMBER: _builtins.int
     protocol: _builtins.int
     session_id: _builtins.str
@@ -393,7 +392,6 @@ class Welcome(_message.Message):
     cluster_id: _builtins.str
     data_path_port: _builtins.int
     """UDP port for overlay traffic between nodes; 0: the default"""
-    acks_heartbeats: _builtins.bool
     is_relayed: _builtins.bool
     """the session goes through a follower"""
     @_builtins.property
@@ -409,12 +407,11 @@ class Welcome(_message.Message):
         cluster_id: _builtins.str = ...,
         managers: _abc.Iterable[_builtins.str] | None = ...,
         data_path_port: _builtins.int = ...,
-        acks_heartbeats: _builtins.bool = ...,
         is_relayed: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["acks_heartbeats", b"acks_heartbeats", "cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "is_relayed", b"is_relayed", "managers", b"managers", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["cluster_id", b"cluster_id", "data_path_port", b"data_path_port", "heartbeat_period_s", b"heartbeat_period_s", "is_relayed", b"is_relayed", "managers", b"managers", "protocol", b"protocol", "session_id", b"session_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1040,7 +1037,7 @@ class Assignments(_message.Message):
     FEATURE_LEVEL_FIELD_NUMBER: _builtins.int
     complete: _builtins.bool
     feature_level: _builtins.int
-    """the swarm's, which tells whether an upgrade is finalized; 0 from managers of 0.8.0"""
+    """the swarm's, which tells whether an upgrade is finalized"""
     @_builtins.property
     def tasks(self) -> _containers.RepeatedCompositeFieldContainer[Global___AssignedTask]: ...
     @_builtins.property

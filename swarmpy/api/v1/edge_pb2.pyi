@@ -154,7 +154,7 @@ class EdgeUpdate(_message.Message):
     acme_thumbprint: _builtins.str
     """in every update; base64url, or empty if there is no ACME account"""
     new_rules: _builtins.bool
-    """In every update: the upgrade from 0.8.0 is finalized, so HAProxy gets this release's rules. COMPAT(0.10.0)"""
+    """COMPAT(0.11.0): always set, because workers of 0.9.0 would return to the rules of 0.8.0."""
     @_builtins.property
     def settings(self) -> _types_pb2.EdgeSpec:
         """in every update, without the ACME fields"""

@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarmpy/api/v1/logs.proto\x12\x0eswarmpy.api.v1\"\xad\x03\n\x11SearchLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\x0c\n\x04grep\x18\x03 \x01(\t\x12\r\n\x05since\x18\x04 \x01(\x01\x12\r\n\x05until\x18\x05 \x01(\x01\x12\x11\n\x04tail\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x11\n\x04last\x18\x07 \x01(\x03H\x01\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x08 \x01(\x08\x12\x44\n\ntask_since\x18\t \x03(\x0b\x32\x30.swarmpy.api.v1.SearchLogsRequest.TaskSinceEntry\x12\x13\n\x0bstderr_only\x18\n \x01(\x08\x12\x0e\n\x06\x62\x65\x66ore\x18\x0b \x01(\x03\x12\r\n\x05\x61\x66ter\x18\x0c \x01(\x03\x12\x15\n\rcontext_since\x18\r \x01(\x01\x12\x14\n\x0c\x63urrent_only\x18\x0e \x01(\x08\x12/\n\x08requests\x18\x0f \x01(\x0b\x32\x1d.swarmpy.api.v1.RequestFilter\x1a\x30\n\x0eTaskSinceEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\x42\x07\n\x05_tailB\x07\n\x05_last\"M\n\rRequestFilter\x12\r\n\x05route\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\r\n\x05stack\x18\x03 \x01(\t\x12\r\n\x05kinds\x18\x04 \x03(\t\"\x8d\x01\n\x12SearchLogsResponse\x12\x0c\n\x04page\x18\x01 \x01(\x0c\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12,\n\x07missing\x18\x03 \x03(\x0b\x32\x1b.swarmpy.api.v1.MissingNode\x12\x14\n\x0c\x63\x61ught_up_at\x18\x04 \x01(\x01\x12\x13\n\x0bhas_context\x18\x05 \x01(\x08\"O\n\x0bMissingNode\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x11\n\thas_tasks\x18\x04 \x01(\x08\"\x1f\n\x10QuoteLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\"\"\n\x11QuoteLogsResponse\x12\r\n\x05lines\x18\x01 \x03(\t\"\x1f\n\x10PurgeLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\"d\n\x11PurgeLogsResponse\x12\r\n\x05tasks\x18\x01 \x01(\x03\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12,\n\x07missing\x18\x03 \x03(\x0b\x32\x1b.swarmpy.api.v1.MissingNode2\x81\x02\n\x04Logs\x12U\n\nSearchLogs\x12!.swarmpy.api.v1.SearchLogsRequest\x1a\".swarmpy.api.v1.SearchLogsResponse0\x01\x12P\n\tQuoteLogs\x12 .swarmpy.api.v1.QuoteLogsRequest\x1a!.swarmpy.api.v1.QuoteLogsResponse\x12P\n\tPurgeLogs\x12 .swarmpy.api.v1.PurgeLogsRequest\x1a!.swarmpy.api.v1.PurgeLogsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x19swarmpy/api/v1/logs.proto\x12\x0eswarmpy.api.v1\"\xad\x03\n\x11SearchLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\x0c\n\x04grep\x18\x03 \x01(\t\x12\r\n\x05since\x18\x04 \x01(\x01\x12\r\n\x05until\x18\x05 \x01(\x01\x12\x11\n\x04tail\x18\x06 \x01(\x03H\x00\x88\x01\x01\x12\x11\n\x04last\x18\x07 \x01(\x03H\x01\x88\x01\x01\x12\x0e\n\x06\x66ollow\x18\x08 \x01(\x08\x12\x44\n\ntask_since\x18\t \x03(\x0b\x32\x30.swarmpy.api.v1.SearchLogsRequest.TaskSinceEntry\x12\x13\n\x0bstderr_only\x18\n \x01(\x08\x12\x0e\n\x06\x62\x65\x66ore\x18\x0b \x01(\x03\x12\r\n\x05\x61\x66ter\x18\x0c \x01(\x03\x12\x15\n\rcontext_since\x18\r \x01(\x01\x12\x14\n\x0c\x63urrent_only\x18\x0e \x01(\x08\x12/\n\x08requests\x18\x0f \x01(\x0b\x32\x1d.swarmpy.api.v1.RequestFilter\x1a\x30\n\x0eTaskSinceEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\x01:\x02\x38\x01\x42\x07\n\x05_tailB\x07\n\x05_last\"M\n\rRequestFilter\x12\r\n\x05route\x18\x01 \x01(\t\x12\x0f\n\x07service\x18\x02 \x01(\t\x12\r\n\x05stack\x18\x03 \x01(\t\x12\r\n\x05kinds\x18\x04 \x03(\t\"~\n\x12SearchLogsResponse\x12\x0c\n\x04page\x18\x01 \x01(\x0c\x12\x10\n\x08warnings\x18\x02 \x03(\t\x12,\n\x07missing\x18\x03 \x03(\x0b\x32\x1b.swarmpy.api.v1.MissingNode\x12\x14\n\x0c\x63\x61ught_up_at\x18\x04 \x01(\x01J\x04\x08\x05\x10\x06\"O\n\x0bMissingNode\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x0c\n\x04name\x18\x02 \x01(\t\x12\x0e\n\x06reason\x18\x03 \x01(\t\x12\x11\n\thas_tasks\x18\x04 \x01(\x08\"\x1f\n\x10QuoteLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\"\"\n\x11QuoteLogsResponse\x12\r\n\x05lines\x18\x01 \x03(\t\"\x1f\n\x10PurgeLogsRequest\x12\x0b\n\x03ref\x18\x01 \x01(\t\"d\n\x11PurgeLogsResponse\x12\r\n\x05tasks\x18\x01 \x01(\x03\x12\x12\n\nsize_bytes\x18\x02 \x01(\x03\x12,\n\x07missing\x18\x03 \x03(\x0b\x32\x1b.swarmpy.api.v1.MissingNode2\x81\x02\n\x04Logs\x12U\n\nSearchLogs\x12!.swarmpy.api.v1.SearchLogsRequest\x1a\".swarmpy.api.v1.SearchLogsResponse0\x01\x12P\n\tQuoteLogs\x12 .swarmpy.api.v1.QuoteLogsRequest\x1a!.swarmpy.api.v1.QuoteLogsResponse\x12P\n\tPurgeLogs\x12 .swarmpy.api.v1.PurgeLogsRequest\x1a!.swarmpy.api.v1.PurgeLogsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -39,18 +39,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_SEARCHLOGSREQUEST_TASKSINCEENTRY']._serialized_end=457
   _globals['_REQUESTFILTER']._serialized_start=477
   _globals['_REQUESTFILTER']._serialized_end=554
-  _globals['_SEARCHLOGSRESPONSE']._serialized_start=557
-  _globals['_SEARCHLOGSRESPONSE']._serialized_end=698
-  _globals['_MISSINGNODE']._serialized_start=700
-  _globals['_MISSINGNODE']._serialized_end=779
-  _globals['_QUOTELOGSREQUEST']._serialized_start=781
-  _globals['_QUOTELOGSREQUEST']._serialized_end=812
-  _globals['_QUOTELOGSRESPONSE']._serialized_start=814
-  _globals['_QUOTELOGSRESPONSE']._serialized_end=848
-  _globals['_PURGELOGSREQUEST']._serialized_start=850
-  _globals['_PURGELOGSREQUEST']._serialized_end=881
-  _globals['_PURGELOGSRESPONSE']._serialized_start=883
-  _globals['_PURGELOGSRESPONSE']._serialized_end=983
-  _globals['_LOGS']._serialized_start=986
-  _globals['_LOGS']._serialized_end=1243
+  _globals['_SEARCHLOGSRESPONSE']._serialized_start=556
+  _globals['_SEARCHLOGSRESPONSE']._serialized_end=682
+  _globals['_MISSINGNODE']._serialized_start=684
+  _globals['_MISSINGNODE']._serialized_end=763
+  _globals['_QUOTELOGSREQUEST']._serialized_start=765
+  _globals['_QUOTELOGSREQUEST']._serialized_end=796
+  _globals['_QUOTELOGSRESPONSE']._serialized_start=798
+  _globals['_QUOTELOGSRESPONSE']._serialized_end=832
+  _globals['_PURGELOGSREQUEST']._serialized_start=834
+  _globals['_PURGELOGSREQUEST']._serialized_end=865
+  _globals['_PURGELOGSRESPONSE']._serialized_start=867
+  _globals['_PURGELOGSRESPONSE']._serialized_end=967
+  _globals['_LOGS']._serialized_start=970
+  _globals['_LOGS']._serialized_end=1227
 # @@protoc_insertion_point(module_scope)

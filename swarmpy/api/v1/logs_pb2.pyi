@@ -164,13 +164,10 @@ class SearchLogsResponse(_message.Message):
     WARNINGS_FIELD_NUMBER: _builtins.int
     MISSING_FIELD_NUMBER: _builtins.int
     CAUGHT_UP_AT_FIELD_NUMBER: _builtins.int
-    HAS_CONTEXT_FIELD_NUMBER: _builtins.int
     page: _builtins.bytes
     """MessagePack of swarmpy.model.logs.search.LogPage; may be empty"""
     caught_up_at: _builtins.float
     """Set in one response, after the stored lines: the time up to which every node that responded was searched."""
-    has_context: _builtins.bool
-    """set in the first response by a leader that knows `before`, `after` and `stderr_only`"""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -182,11 +179,10 @@ class SearchLogsResponse(_message.Message):
         warnings: _abc.Iterable[_builtins.str] | None = ...,
         missing: _abc.Iterable[Global___MissingNode] | None = ...,
         caught_up_at: _builtins.float = ...,
-        has_context: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up_at", b"caught_up_at", "has_context", b"has_context", "missing", b"missing", "page", b"page", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["caught_up_at", b"caught_up_at", "missing", b"missing", "page", b"page", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

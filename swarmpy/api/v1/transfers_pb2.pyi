@@ -539,14 +539,11 @@ class RsyncMessage(_message.Message):
     DATA_FIELD_NUMBER: _builtins.int
     CHECK_FIELD_NUMBER: _builtins.int
     IS_DIRECT_FIELD_NUMBER: _builtins.int
-    IS_VERSION_CHECKED_FIELD_NUMBER: _builtins.int
     changed_paths: _builtins.bytes
     """a part of a list of NUL-terminated files and directories whose contents may differ"""
     data: _builtins.bytes
     """rsync's own protocol"""
     is_direct: _builtins.bool
-    is_version_checked: _builtins.bool
-    """With the receiver's `data`: it uses only options that are safe with its version of rsync."""
     @_builtins.property
     def begin(self) -> Global___RsyncBegin: ...
     @_builtins.property
@@ -562,11 +559,10 @@ class RsyncMessage(_message.Message):
         data: _builtins.bytes = ...,
         check: Global___CopyCheck | None = ...,
         is_direct: _builtins.bool = ...,
-        is_version_checked: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_direct", b"is_direct", "message", b"message"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_direct", b"is_direct", "is_version_checked", b"is_version_checked", "message", b"message"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["begin", b"begin", "changed_paths", b"changed_paths", "check", b"check", "data", b"data", "header", b"header", "is_direct", b"is_direct", "message", b"message"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_message: _TypeAlias = _typing.Literal["begin", "header", "changed_paths", "data", "check", "is_direct"]  # noqa: Y015
     _WhichOneofArgType_message: _TypeAlias = _typing.Literal["message", b"message"]  # noqa: Y015

@@ -60,7 +60,6 @@ class Capability(enum.StrEnum):
     EDGE: serving routes, which needs HAProxy.
     UPGRADE: the node runs from a release archive, so managers can upgrade it. It may still decline.
     REBOOT: managers may reboot the node.
-    SWARM_IMAGES: fetching images from other nodes, which every node with containers can do.
     MESH: taking part in a WireGuard mesh, which needs root, `wg`, and the kernel's module or wireguard-go.
     """
 
@@ -77,33 +76,10 @@ class Capability(enum.StrEnum):
     MACVLAN = "macvlan"
     PRIVILEGED = "privileged"
     EDGE = "edge"
-    FORWARD_AUTH = "forward-auth"  # COMPAT(0.10.0): the node enforces it, or else closes the route itself
+    FORWARD_AUTH = "forward-auth"  # COMPAT(0.11.0): without it, a leader of 0.9.0 closes routes with forward auth
     UPGRADE = "upgrade"
     REBOOT = "reboot"
-    SWARM_IMAGES = "swarm-images"  # COMPAT(0.10.0): only the scheduler of 0.8.0 reads it
     MESH = "mesh"
-
-
-# COMPAT(0.10.0): the managers and the CLI of 0.8.0 use a feature only on nodes that report it.
-KEPT_RELEASE_MARKER: Final = "route-options"
-"""The one of the `RELEASE_MARKERS` that a leaving node still reports, so that it keeps its routes."""
-RELEASE_MARKERS: Final = (
-    "adoption",
-    "backup-heartbeats",
-    "files",
-    "image-volumes",
-    "isolation",
-    "kept-hostnames",
-    "kept-logs",
-    "log-context",
-    "logs",
-    "ping",
-    "project-files",
-    KEPT_RELEASE_MARKER,
-    "secret-variables",
-    "zstd-layers",
-)
-"""Capabilities that every supported release has. Workers report them, and this release never reads them."""
 
 
 class Platform(Model, frozen=True):

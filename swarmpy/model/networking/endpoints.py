@@ -338,8 +338,7 @@ class NodeAddress(Model, frozen=True):
     If the node is down or its `boot_id` changes, its tasks may have vanished without closing their connections.
     `mesh` is set if the node has been admitted to the mesh. `ipv6_addresses` lists the node's IPv6 addresses, so that
     tasks are blocked from the node's private ports over IPv6 as well as IPv4. `public_addresses` are its other
-    public IPv4 addresses, from which it may connect to restricted ports. `guards_processes` is set once the node must
-    close the ports of plain processes to other hosts.
+    public IPv4 addresses, from which it may connect to restricted ports.
     """
 
     node_id: str
@@ -349,7 +348,7 @@ class NodeAddress(Model, frozen=True):
     mesh: MeshPeer | None = None
     ipv6_addresses: tuple[str, ...] = ()
     public_addresses: tuple[str, ...] = ()
-    guards_processes: bool = False  # COMPAT(0.10.0): after an undone upgrade, 0.8.0 would not update those rules
+    guards_processes: bool = False  # COMPAT(0.11.0): without it, 0.9.0 opens the ports of plain processes
 
 
 class EndpointsUpdate(Model, frozen=True):

@@ -108,12 +108,6 @@ class RouteSpec(Model, frozen=True):
         return tuple(name for name in (self.error_page, self.maintenance_page) if name)
 
     @property
-    def has_new_options(self) -> bool:  # COMPAT(0.10.0)
-        """Whether the route has an option that 0.8.0 does not know."""
-        headers = self.request_headers or self.response_headers
-        return any((headers, self.compress, self.redirects, self.rate_limit, self.config_names, self.forward_auth))
-
-    @property
     def is_restricted(self) -> bool:
         """Whether the route admits only some clients."""
         return bool(self.allow or self.basic_auth or self.forward_auth)
@@ -137,10 +131,10 @@ class RouteSpec(Model, frozen=True):
         return is_below(path, self.path)
 
 
-def closed_route(route: RouteSpec) -> RouteSpec:  # COMPAT(0.10.0): the rules of 0.8.0 ignore forward auth
-    """Return a route for which the last release's rules admit no one, even by another spelling of its path.
+def closed_route(route: RouteSpec) -> RouteSpec:
+    """Return a route on which a node without forward auth admits no one, even by another spelling of its path.
 
-    All routes of a service with forward auth need this, since those rules would let identity headers pass.
+    All routes of a service with forward auth need this, since that node would let identity headers pass.
     """
     return replace(route, maintenance=True, basic_auth=route.basic_auth or "forward-auth", forward_auth=None)
 

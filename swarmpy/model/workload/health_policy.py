@@ -47,7 +47,6 @@ class HealthPolicy(Model, frozen=True):
         is_restarted: the restart policy replaces a task that fails.
         recovery_s: how long a first attempt to start may take before failed checks count; 0 without data.
         missed_deadlines: the initial value of `TaskStatus.missed_deadlines`.
-        tolerates_missing_program: the managers understand the reason CHECK_PROGRAM_MISSING.
     """
 
     is_judged: bool = False
@@ -57,7 +56,7 @@ class HealthPolicy(Model, frozen=True):
     is_restarted: bool = False
     recovery_s: float = 0.0
     missed_deadlines: int = 0
-    tolerates_missing_program: bool = False  # COMPAT(0.10.0): 0.8.0 would take such a task for a good one
+    tolerates_missing_program: bool = False  # COMPAT(0.11.0): without it, 0.9.0 fails a task that lacks the program
 
 
 class HealthDecision(NamedTuple):

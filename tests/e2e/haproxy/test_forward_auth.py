@@ -7,6 +7,7 @@ import pytest
 import pytest_asyncio
 from aiohttp import web
 
+from swarmpy.model.networking.route import closed_route
 from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.reports.version_counts import VersionCounts
 from tests.support.edge import LOCALHOST, TARGET, backend
@@ -171,9 +172,8 @@ async def test_refusals_are_no_evidence_for_the_tasks_rollout(rig, app, auth):
     assert await rig.controller.take_version_counts() == (VersionCounts("web", 2, requests=1, timed=1),)
 
 
-async def test_the_last_releases_rules_close_the_services_routes(app):
+async def test_closed_routes_admit_no_spelling_of_their_paths(app):
     async with new_rig() as rig:
-        rig.new_rules = False
         await rig.set_tasks(one=app.port)
-        await rig.set_routes(plain(compress=True), plain(path="/admin", forward_auth=AUTH), resolved=RESOLVED)
+        await rig.set_routes(*map(closed_route, (plain(), plain(path="/admin", forward_auth=AUTH))))
         assert [(await rig.get(HOST, path, ANN)).status for path in ("/admin", "//admin", "/")] == [503, 400, 503]

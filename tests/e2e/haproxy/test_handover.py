@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import errno
 
 import aiohttp
 import grpc
@@ -10,10 +9,9 @@ import pytest
 from msgspec.structs import replace
 
 from scripts.cluster.polling import until
-from swarmpy.linux import syscalls
 from swarmpy.model.networking.route import ProxyProtocolSpec
 from tests.support.edge import LOCALHOST, App
-from tests.support.edge_site import CERTIFICATE, HOST, SECURE, TLS, grpc_task, new_rig, plain, seen_by_task
+from tests.support.edge_site import CERTIFICATE, HOST, SECURE, TLS, grpc_task, new_rig, plain
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("haproxy")]
 ROUTES = (SECURE, plain("plain.test"))
@@ -84,35 +82,6 @@ async def test_replacements_lose_no_request_and_the_old_process_ends_with_its_la
     assert not any(CERTIFICATE.key_pem in path.read_bytes() for path in files)
 
 
-async def test_finalizing_an_upgrade_hands_over_from_the_old_rules(rig):
-    rig.new_rules = False
-    await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
-    assert "x-real-ip" not in (await seen_by_task(rig, "plain.test"))["headers"]
-    async with websocket(rig) as socket:
-        async with steady_load(rig, keep_alive=False):  # the old rules close idle connections at once
-            rig.new_rules = True
-            await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
-        assert (await seen_by_task(rig, "plain.test"))["headers"]["x-real-ip"] == LOCALHOST
-        await rig.set_routes(*ROUTES, plain("other.test", allow=("10.0.0.0/8",)), certificates=[CERTIFICATE])
-        assert await echoes(socket)
-        await rig.set_routes(*ROUTES, plain("plain.test", path="/admin", allow=("10.0.0.0/8",)))
-        assert (await socket.receive()).type is not aiohttp.WSMsgType.TEXT, "the old process lacks the restriction"
-
-
-async def test_without_the_permission_to_copy_its_sockets_the_old_process_releases_them(rig, monkeypatch):
-    def refuse(*_):
-        raise PermissionError(errno.EPERM, "Operation not permitted")
-
-    monkeypatch.setattr(syscalls, "pidfd_getfd", refuse)
-    rig.new_rules = False
-    await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
-    async with websocket(rig) as socket:
-        rig.new_rules = True
-        await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
-        assert "x-real-ip" in (await seen_by_task(rig, HOST, tls=TLS))["headers"]
-        assert await echoes(socket)
-
-
 async def test_a_successor_that_fails_leaves_the_old_process_serving(rig):
     await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
     old, rig.supervisor.successor_program = rig.haproxy, "false"
@@ -181,9 +150,7 @@ async def test_the_proxy_protocol_ports_are_handed_over_with_their_sources(app):
     async with new_rig(proxy_protocol=True) as rig:
         await rig.set_tasks(one=app.port)
         ports = ProxyProtocolSpec(("127.0.0.0/24",), rig.http_port, rig.https_port)
-        rig.new_rules = False
-        await rig.set_routes(plain(), proxy_protocol=ports)
-        rig.new_rules = True
+        await rig.set_routes(plain(), proxy_protocol=ports, large_headers=False)
         for large_headers in (True, False):
             await rig.set_routes(plain(), proxy_protocol=ports, large_headers=large_headers)
         reader, writer = await asyncio.open_connection(LOCALHOST, rig.http_port)

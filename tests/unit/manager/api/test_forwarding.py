@@ -14,7 +14,7 @@ import grpc.aio
 import pytest
 
 from swarmpy.api.v1 import control_pb2 as pb
-from swarmpy.api.v1 import control_pb2_grpc
+from swarmpy.api.v1 import control_pb2_grpc, logs_pb2, logs_pb2_grpc
 from swarmpy.errors import Code, NotLeaderError, SwarmError
 from swarmpy.manager.api.forwarding import CALLER_KEY, FORWARDED_KEY, ForwardingInterceptor, LeaderForwarder
 from swarmpy.rpc.dial import unix_channel
@@ -65,7 +65,7 @@ class ElectionClock(FakeClock):
 
 
 @dataclass
-class Manager(control_pb2_grpc.ControlServicer):
+class Manager(control_pb2_grpc.ControlServicer, logs_pb2_grpc.LogsServicer):
     """Answers with its name; `refusals` come first, one a call."""
 
     name: str
@@ -99,9 +99,11 @@ class Manager(control_pb2_grpc.ControlServicer):
     async def ListIssues(self, request: pb.ListIssuesRequest, context: Any) -> pb.ListIssuesResponse:
         return pb.ListIssuesResponse()
 
-    async def Logs(self, request: pb.LogsRequest, context: Any) -> AsyncIterator[pb.LogsResponse]:
+    async def SearchLogs(
+        self, request: logs_pb2.SearchLogsRequest, context: Any
+    ) -> AsyncIterator[logs_pb2.SearchLogsResponse]:
         self._note(context)
-        yield pb.LogsResponse(warnings=[self.name])
+        yield logs_pb2.SearchLogsResponse(warnings=[self.name])
 
 
 @dataclass
@@ -112,6 +114,7 @@ class Pair:
     m2: Manager
     clock: ElectionClock
     stub: Any
+    logs: Any
 
     def elect(self, leader: Manager | None) -> None:
         for manager in (self.m1, self.m2):
@@ -143,6 +146,7 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
         )
         server = grpc.aio.server(interceptors=(AuthAndErrorInterceptor(), relay))
         control_pb2_grpc.add_ControlServicer_to_server(manager, server)
+        logs_pb2_grpc.add_LogsServicer_to_server(manager, server)
         server.add_insecure_port(f"unix:{tmp_path / manager.name}")
         await server.start()
         try:
@@ -151,7 +155,13 @@ async def pair(tmp_path: Path) -> AsyncIterator[Pair]:
             await server.stop(None)
 
     async with served(managers["m1"]), served(managers["m2"]), channels["m1"], channels["m2"]:
-        yield Pair(managers["m1"], managers["m2"], clock, control_pb2_grpc.ControlStub(channels["m1"]))
+        yield Pair(
+            managers["m1"],
+            managers["m2"],
+            clock,
+            control_pb2_grpc.ControlStub(channels["m1"]),
+            logs_pb2_grpc.LogsStub(channels["m1"]),
+        )
 
 
 async def failure(call: Any) -> SwarmError:
@@ -277,7 +287,10 @@ async def test_a_read_without_a_quorum_is_refused(pair: Pair) -> None:
 
 async def test_logs_come_from_the_leader(pair: Pair) -> None:
     pair.elect(pair.m2)
-    answers = [answer.warnings[0] async for answer in pair.stub.Logs(pb.LogsRequest(ref="web"), timeout=DEADLINE_S)]
+    answers = [
+        answer.warnings[0]
+        async for answer in pair.logs.SearchLogs(logs_pb2.SearchLogsRequest(ref="web"), timeout=DEADLINE_S)
+    ]
     assert answers == ["m2"]
 
 

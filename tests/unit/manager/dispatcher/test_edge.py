@@ -11,7 +11,7 @@ from swarmpy.api.v1 import edge_pb2 as pb
 from swarmpy.manager.certificates.rows import store_certificate
 from swarmpy.manager.dispatcher.edge import MAX_REMOVALS, EdgeSet
 from swarmpy.manager.store.tables import ATTACHMENTS, CONFIGS, NETWORKS, NODES, SERVICES
-from swarmpy.model.cluster.node import Capability, Node, NodeDescription, NodeSpec
+from swarmpy.model.cluster.node import Node, NodeDescription, NodeSpec
 from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
 from swarmpy.model.networking.route import EdgeSpec, ProxyProtocolSpec, RouteSpec
@@ -117,15 +117,13 @@ async def test_a_node_is_current_once_it_reports_the_revision(leader):
 
 
 @pytest.mark.parametrize(
-    ("release", "markers", "is_refused", "is_reported"),
-    [("0.3.0", (), True, True), ("0.7.0", ("route-options",), False, True), (LAST_RELEASE, (), False, False)],
+    ("release", "is_refused", "is_reported"),
+    [("0.1.0", True, True), ("0.4.0", False, True), (LAST_RELEASE, False, False)],
 )
-async def test_an_outdated_node_is_reported_and_serves_what_it_can_encrypt(
-    leader, release, markers, is_refused, is_reported
-):
+async def test_an_outdated_node_is_reported_and_serves_what_it_can_encrypt(leader, release, is_refused, is_reported):
     await set_routes(leader.store, replace(A, backend_tls=True), replace(B, sticky=True))
     await put(leader.store, NODES, replace(leader.node(), description=NodeDescription(engine_version=release)))
-    async with leader.worker(edge=True, release=release, markers=markers) as worker:
+    async with leader.worker(edge=True, release=release) as worker:
         assert [route.spec.maintenance for route in (await worker.next("edge")).routes] == [is_refused, False]
         (status,) = leader.dispatcher.edge_nodes(0)
         assert ["too old for this swarm" in problem for problem in status.problems] == [True] * is_reported
@@ -161,10 +159,10 @@ async def test_a_session_that_is_behind_too_many_removals_starts_over():
     assert (update.complete, [one.spec.host for one in update.routes]) == (True, [A.host])
 
 
-@pytest.mark.parametrize("is_current", [False, True])
-async def test_a_node_that_ignores_forward_auth_gets_the_services_routes_closed(leader, is_current):
+@pytest.mark.parametrize(("release", "is_current"), [("0.8.0", False), ("0.9.0", True)])
+async def test_a_node_that_ignores_forward_auth_gets_the_services_routes_closed(leader, release, is_current):
     await set_routes(leader.store, A, B)
-    async with leader.worker(edge=True, markers=(Capability.FORWARD_AUTH.value,) * is_current) as worker:
+    async with leader.worker(edge=True, release=release) as worker:
         await worker.next("edge")
         await set_routes(leader.store, replace(A, forward_auth=ForwardAuthSpec("login", 80)), B)
         routes = (await worker.next("edge")).routes
@@ -174,7 +172,7 @@ async def test_a_node_that_ignores_forward_auth_gets_the_services_routes_closed(
 
 async def test_routes_follow_their_auth_service_and_their_page(leader):
     await set_routes(leader.store, replace(A, forward_auth=ForwardAuthSpec("login", 80), error_page="page"))
-    async with leader.worker(edge=True, markers=(Capability.FORWARD_AUTH.value,)) as worker:
+    async with leader.worker(edge=True) as worker:
         await worker.next("edge")
         await put(leader.store, SERVICES, Service(id="new", spec=ServiceSpec(name="login")))
         assert [route.auth_service_id for route in (await worker.next("edge")).routes] == ["new"]

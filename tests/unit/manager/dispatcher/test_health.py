@@ -9,12 +9,12 @@ from swarmpy.manager.dispatcher.endpoints import EndpointSet
 from swarmpy.manager.policy.health import health_policy, is_being_judged
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model import features
-from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.endpoints import decoder
 from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.model.spec.service_spec import ContainerSpec, Mount, NetworkAttachment, ServiceMode, ServiceSpec, TaskSpec
-from swarmpy.model.states import Defaults, HealthAction, ModeKind, MountType, NodeState, Runtime, TaskState, UpdateState
+from swarmpy.model.states import HealthAction, ModeKind, MountType, NodeState, Runtime, TaskState, UpdateState
 from swarmpy.model.workload.health_policy import HealthPolicy
 from swarmpy.model.workload.service import Service, ServiceVersion, UpdateStatus
 from swarmpy.model.workload.task import Task
@@ -93,25 +93,6 @@ async def test_policy_is_sent_again_after_a_verdict(tmp_path):
             await put(store, SERVICES, replace(store.view().get(SERVICES, "s"), verdict=GOOD))
             health = (await worker.next("assignments")).tasks[0].health
     assert (health.is_judged, health.may_overlap) == (False, True)
-
-
-async def test_missing_programs_are_tolerated_from_the_finalization_on(tmp_path):
-    async with run_dispatcher(tmp_path) as harness:
-        store = harness.store
-        await store_service(store, service(mode=ServiceMode(replicas=2)))
-        spec = ClusterSpec(defaults=Defaults.SAFE)
-        await put(
-            store, CLUSTERS, replace(store.view().get(CLUSTERS, "c"), spec=spec, feature_level=features.LAST_LEVEL)
-        )
-        async with harness.worker() as worker:
-            before = (await worker.next("assignments")).tasks[0].health
-            await put(store, CLUSTERS, replace(store.view().get(CLUSTERS, "c"), feature_level=features.LEVEL))
-            after = (await worker.next("assignments")).tasks[0].health
-    assert (before.is_restarted, before.tolerates_missing_program, after.tolerates_missing_program) == (
-        True,
-        False,
-        True,
-    )
 
 
 async def test_starting_last_resort_is_reached_only_on_its_networks():

@@ -30,8 +30,8 @@ PROCESS = LocalTask("b", "other", (HostPort(80, 20001),), is_plain_process=True)
 
 
 class RecordingGuard(PortGuard):
-    def __init__(self, directory, tasks, *, is_finalized=True):
-        node = NodeAddress("n", "10.0.0.1", guards_processes=is_finalized)
+    def __init__(self, directory, tasks):
+        node = NodeAddress("n", "10.0.0.1")
         saved, recovered = EndpointsUpdate(1, complete=True, services=(ADMIN,), nodes=(node,)), asyncio.Event()
         recovered.set()
         super().__init__("key", directory / "guarded", saved, lambda: tasks, recovered, FakeClock(), passes_ufw=True)
@@ -43,11 +43,10 @@ class RecordingGuard(PortGuard):
         self.plan = plan
 
 
-@pytest.mark.parametrize(("is_finalized", "expected"), [(True, {(Transport.TCP, 20001)}), (False, set())])
-async def test_a_process_is_guarded_from_the_saved_endpoints_before_it_starts(tmp_path, is_finalized, expected):
-    guard = RecordingGuard(tmp_path, [PROCESS], is_finalized=is_finalized)
+async def test_a_process_is_guarded_from_the_saved_endpoints_before_it_starts(tmp_path):
+    guard = RecordingGuard(tmp_path, [PROCESS])
     await guard.before_start(PROCESS)
-    assert guard.plan.private == expected
+    assert guard.plan.private == {(Transport.TCP, 20001)}
 
 
 async def test_a_host_mode_port_stays_closed_until_its_task_has_stopped(tmp_path):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.cluster.node import RELEASE_MARKERS, Capability
+from swarmpy.model.cluster.node import Capability
 from swarmpy.worker.machine.resources import (
     capability_bits,
     detect_machine,
@@ -58,7 +58,7 @@ def test_low_ports_may_be_open_to_all(proc: Path) -> None:
 def test_description_lists_the_data_plane_and_permissions(proc: Path) -> None:
     (proc / "self/status").write_text("CapEff:\t0\n")
     machine = detect_machine({}, proc=proc)
-    assert {"data-plane", *RELEASE_MARKERS} <= set(machine.describe().capabilities)
+    assert {"data-plane", "forward-auth"} <= set(machine.describe().capabilities)
     assert "privileged" not in machine.describe().capabilities
     assert "privileged" in replace(machine, permissions=("privileged",)).describe().capabilities
     assert capability_bits("nothing") == 0

@@ -20,7 +20,7 @@ from tests.unit.worker.task.test_local_restarts import restartable, saved, start
 from tests.unit.worker.task.test_runner import FOUND, RunnerHarness, runner_harness
 from tests.unit.worker.task.test_unhealthy_tasks import CHECK, FAILED, PASSED, check, reported
 
-POLICY = HealthPolicy(is_judged=True, is_restarted=True, tolerates_missing_program=True)
+POLICY = HealthPolicy(is_judged=True, is_restarted=True)
 MISSING = ProbeResult(False, "no curl", missing_program="curl")
 PORTS = HealthCheckConfig(HealthCheckKind.TCP, ports=(HostPort(80, 80),), path="/ports", inferred=True)
 PLAN = TaskHealthChecks(CHECK, ports=PORTS)
@@ -122,9 +122,8 @@ async def test_readiness_check_still_decides_about_traffic(node):
     assert reported(node) == UNCHECKED
 
 
-@pytest.mark.parametrize("policy", [None, replace(POLICY, tolerates_missing_program=False)])
-async def test_task_is_killed_with_kill_unhealthy_and_before_the_finalization(node, policy):
-    await start(node, policy, MISSING)
+async def test_task_is_killed_with_kill_unhealthy(node):
+    await start(node, None, MISSING)
     await check(node, MISSING, 20)
     assert (node.status().state, node.status().error) == (TaskState.FAILED, "unhealthy: no curl")
 

@@ -15,7 +15,6 @@ from swarmpy.model.spec.service_spec import Isolation
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes, is_new_node, read_chosen_runtime
 from swarmpy.worker.executor.container.crun_probe import check_status, choose_default_runtime
 from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
-from swarmpy.worker.logs.fifos import FifoPlacement
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness
 
@@ -107,7 +106,7 @@ async def test_runc_gets_one_try_and_only_after_a_definite_failure_of_the_defaul
 
 
 async def test_an_error_names_the_fifos_directory(harness: ExecutorHarness) -> None:
-    harness.logs.placement = FifoPlacement(harness.state, is_held=lambda: True, is_in_swarm=lambda: False)
+    harness.logs.holds_run_fifos = lambda: True
     (harness.state / "run").mkdir(exist_ok=True)
     (harness.state / "run" / "fifos").touch()
     with pytest.raises(SwarmError, match=r"cannot write \S+/run/fifos/one"):
