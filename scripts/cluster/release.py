@@ -17,7 +17,7 @@ RELEASES: Final = {
     10: "6a269806",
     11: "0b4affa7",
     12: "33a3cf97",
-    13: "c7c20a9b",
+    13: "c7c20a9b1",
 }
 """The commit of each release, by its feature level."""
 

@@ -12,7 +12,7 @@ from tests.e2e.test_upgrade import SLEEP, old_cli, sources_of
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
 
 
-@pytest.mark.parametrize("version", ["0.4.0", "0.7.0"])
+@pytest.mark.parametrize("version", ["0.4.0", "0.8.0"])
 async def test_the_cli_reads_an_old_swarm_but_does_not_change_it(
     version: str, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:

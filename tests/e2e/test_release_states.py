@@ -108,6 +108,8 @@ async def test_state_of_an_earlier_release_is_opened_used_and_opened_again(archi
                 await _has_what_level_11_added(node)
             if level >= 12:
                 await _has_what_level_12_added(cluster, node)
+            if level >= 13:
+                await _has_what_level_13_added(cluster, node)
 
 
 @pytest.mark.parametrize("archive", ARCHIVES)
@@ -126,7 +128,7 @@ async def test_snapshot_of_an_earlier_release_is_restored(archive: Path) -> None
 
 def _assert_nothing_lost(stored, found) -> None:
     """No new version of a service appears either, which is what would restart its tasks."""
-    _remove_new_image_volume(found)
+    _remove_new_image_volume(stored, found)
     lasting = {table: stored[table] for table in LASTING_TABLES if table in stored}
     for table, fields in LASTING_FIELDS.items():
         rows = stored.get(table, {}).items()
@@ -135,10 +137,10 @@ def _assert_nothing_lost(stored, found) -> None:
     assert found["service_versions"].keys() == stored["service_versions"].keys()
 
 
-def _remove_new_image_volume(found) -> None:
-    """The service `files` is outside a stack, so its anonymous volume becomes an image volume with the upgrade."""
+def _remove_new_image_volume(stored, found) -> None:
+    """The service `files` is outside a stack, so its anonymous volume becomes an image volume from level 13 on."""
     for key, service in found["services"].items():
-        if service["spec"]["name"] == "files":
+        if service["spec"]["name"] == "files" and not stored["services"][key].get("image_volumes"):
             assert service["image_volumes"] == ["/anonymous"]
             service["image_volumes"] = []
             mounts = found["service_versions"][f"{key}.{service['spec_version']}"]["task"]["container"]["mounts"]
@@ -220,6 +222,27 @@ async def _has_what_level_12_added(cluster: Cluster, node: Node) -> None:
     assert (await node.client.services.get("strict")).service.spec.kill_unhealthy
     worker = await node.client.nodes.get("node2")
     assert worker.clones and worker.former_boot_ids
+
+
+async def _has_what_level_13_added(cluster: Cluster, node: Node) -> None:
+    """What tasks wrote is back in the tasks, or on the node's disk where two versions had their own trees."""
+    for service, path, text in (
+        ("photos_app", "pages/upload.jpg", "uploaded"),
+        ("photos_app", "pages/index.html", "hello"),
+        ("notes_app", "notes.txt", "from the task"),
+        ("writer", "upload.jpg", "uploaded"),
+    ):
+        (pid,) = (await wait_for_tasks(cluster, service, 1)).values()
+        assert await asyncio.to_thread(Path(f"/proc/{pid}/root", path).read_text) == text, service
+    await wait_for_tasks(cluster, "themes_app", 2)  # the canary too
+    volumes = [Path(volume.mountpoint) for volume in await node.client.volumes.list() if not volume.driver]
+    for prefix, name, text in (
+        ("themes_", "upload-0.jpg", "uploaded"),
+        ("themes_", "upload-1.jpg", "uploaded"),
+        ("forgetful_rescued-", "notes.db", "rescued rows"),
+    ):
+        found = (path for volume in volumes if volume.parent.name.startswith(prefix) for path in volume.rglob(name))
+        assert {path.read_text() for path in found} == {text}, name
 
 
 async def _keeps_hostnames_of_level_5(node: Node) -> None:

@@ -305,11 +305,11 @@ def listed_commands(text: str) -> list[str]:
 
 
 @pytest.mark.needs("git-history")
-@pytest.mark.parametrize("version", ["0.5.0", "0.7.0"])
+@pytest.mark.parametrize("version", ["0.5.0", "0.8.0"])
 async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node_that_returns(
     version: str, last: Path, old: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    """From 0.5.0, the admin follows the steps that the new CLI prints; from 0.7.0, first those of the self-test."""
+    """From 0.5.0, the admin follows the steps that the new CLI prints; from 0.8.0, first those of the self-test."""
     older = make_release(tmp_path / "older", version, sources=sources_of(version, tmp_path_factory))
     async with installed_cluster(older, older, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         manager, worker = cluster.nodes
@@ -334,7 +334,7 @@ async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node
         await admin.run("swarmpy swarm update --dispatcher-heartbeat 1s")
         await until(partial(is_marked_down, cluster, worker), what="the worker is down")
         await admin.run("swarmpy swarm update --dispatcher-heartbeat 20s")
-        if version == "0.7.0":
+        if version == "0.8.0":
             *to_last, finalize = quoted_commands(SHORT_STEPS)
             for command in to_last:
                 await admin.run(command)
@@ -367,7 +367,7 @@ async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node
 async def test_old_manager_that_returns_is_upgraded_by_the_command_of_its_issue(
     old: Path, tmp_path: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    older = make_release(tmp_path / "older", "0.7.0", sources=sources_of("0.7.0", tmp_path_factory))
+    older = make_release(tmp_path / "older", "0.8.0", sources=sources_of("0.8.0", tmp_path_factory))
     async with installed_cluster(*[older] * 3, managers=3, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         *upgraded, late = cluster.nodes
         for node in cluster.nodes:

@@ -29,7 +29,7 @@ from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("git-history")]
 OLDER = {features.LEVEL_ENV_VAR: str(features.LAST_LEVEL)}
-LEVELS: Final = {"0.1.0": 5, "0.3.0": 7, "0.4.0": 8, "0.5.0": 9, "0.6.0": 10, "0.7.0": 11, "0.8.0": 12}
+LEVELS: Final = {"0.1.0": 5, "0.3.0": 7, "0.4.0": 8, "0.5.0": 9, "0.6.0": 10, "0.7.0": 11, "0.8.0": 12, "0.9.0": 13}
 SLEEP: Final = ("--detach", "--process", "sleep", "9999")
 
 
@@ -133,7 +133,7 @@ async def test_tasks_and_task_hosts_of_a_release_are_taken_over(release: Path, v
         await until(partial(_has_one_root, cluster), what="all nodes have followed another root certificate")
 
 
-@pytest.mark.parametrize("version", ["0.7.0"])
+@pytest.mark.parametrize("version", ["0.8.0"])
 async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(release: Path, version: str) -> None:
     async with Cluster(managers=3, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         first, second, third = cluster.nodes
@@ -172,7 +172,7 @@ async def test_manager_stays_out_of_a_running_old_swarm_but_opens_a_stopped_one(
         assert await wait_for_tasks(cluster, "web", 3) == tasks
 
 
-@pytest.mark.parametrize("version", ["0.7.0"])
+@pytest.mark.parametrize("version", ["0.8.0"])
 async def test_new_cluster_is_forced_from_old_state_while_an_old_manager_runs(release: Path) -> None:
     async with Cluster(managers=2, spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         node = cluster.manager
@@ -185,7 +185,7 @@ async def test_new_cluster_is_forced_from_old_state_while_an_old_manager_runs(re
         assert await wait_for_tasks(cluster, "web", 1) == tasks
 
 
-@pytest.mark.parametrize("version", ["0.7.0"])
+@pytest.mark.parametrize("version", ["0.8.0"])
 async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> None:
     async with Cluster(spec=SLOW_HEARTBEAT_SPEC) as cluster:
         node = cluster.new_node()
@@ -194,7 +194,7 @@ async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> Non
 
         async def is_refused() -> bool:
             info = await old_cli(node, "info")
-            return "release 0.7.0 is too old to join this swarm: install" in info.out + info.err
+            return "release 0.8.0 is too old to join this swarm: install" in info.out + info.err
 
         await until(is_refused, what="the node shows why it has no session")
         assert not await _is_ready(cluster, node)
@@ -203,46 +203,53 @@ async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> Non
 
 
 @pytest.mark.needs("haproxy")
-@pytest.mark.parametrize("version", ["0.8.0"])
-async def test_haproxy_is_kept_until_the_upgrade_is_finalized_and_then_hands_over(release: Path) -> None:
-    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, aiohttp.ClientSession() as session:
+@pytest.mark.parametrize("version", [features.LAST_RELEASE])
+async def test_haproxy_is_kept_through_an_upgrade_its_rollback_and_its_finalization(release: Path) -> None:
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
         node, port = cluster.manager, free_port()
         await old_cli(node, "swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
-
-        async def serves(host: str) -> bool:
-            try:
-                async with session.get(f"http://{node.address}:{port}/", headers={"Host": host}) as response:
-                    return response.status == 200
-            except aiohttp.ClientConnectionError:
-                return False
-
-        async def add_service(host: str) -> None:
-            program = f"exec {sys.executable} -m http.server --bind {node.address} $PORT"
-            options = ("--name", host.partition(".")[0], "--route", f"{host}:8000", "--tls", "off", "--detach")
-            await old_cli(node, "service", "create", *options, "--process", "--", "/bin/sh", "-c", program)
-            await until(partial(serves, host), what=f"{host} is served")
-
-        await add_service("old.test")
+        await _add_routed_service(node, port, "old.test")
         config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
-        old_rules = config.read_text()
+        rules = config.read_text()
+
         node.environ.update(OLDER)
         await start_on(node, ROOT)
-        await add_service("new.test")
-        await node.cli("service", "update", "--detach", "--route-add", "new.test:8000,http2=true", "new")
+        await _add_routed_service(node, port, "new.test")
         del node.environ[features.LEVEL_ENV_VAR]
         await start_on(node, release)
-        await add_service("rolled-back.test")
-        assert (node.pid("haproxy"), config.read_text()) == (pid, old_rules)
+        await _add_routed_service(node, port, "rolled-back.test")
+        await start_on(node, ROOT)
+        await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
+        await _add_routed_service(node, port, "finalized.test")
+        assert (node.pid("haproxy"), config.read_text()) == (pid, rules)
 
-        async def is_replaced() -> bool:
-            assert await serves("old.test")
-            return node.pid("haproxy") != pid
 
-        async with asyncio.TaskGroup() as group:
-            group.create_task(start_on(node, ROOT))
-            await until(is_replaced, what="the new rules run", deadline_s=60)
-        assert await serves("new.test")
-        assert config.read_text() != old_rules
+@pytest.mark.needs("haproxy")
+@pytest.mark.parametrize("version", ["0.8.0"])
+async def test_haproxy_of_an_outdated_release_is_restarted(release: Path) -> None:
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+        node, port = cluster.manager, free_port()
+        await old_cli(node, "swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
+        await _add_routed_service(node, port, "old.test")
+        pid = node.pid("haproxy")
+        await start_on(node, ROOT)
+        await _add_routed_service(node, port, "new.test")
+        assert (node.pid("haproxy") != pid, await _serves(node, port, "old.test")) == (True, True)
+
+
+async def _add_routed_service(node: Node, port: int, host: str) -> None:
+    program = f"exec {sys.executable} -m http.server --bind {node.address} $PORT"
+    options = ("--name", host.partition(".")[0], "--route", f"{host}:8000", "--tls", "off", "--detach")
+    await old_cli(node, "service", "create", *options, "--process", "--", "/bin/sh", "-c", program)
+    await until(partial(_serves, node, port, host), what=f"{host} is served")
+
+
+async def _serves(node: Node, port: int, host: str) -> bool:
+    try:
+        async with aiohttp.request("GET", f"http://{node.address}:{port}/", headers={"Host": host}) as response:
+            return response.status == 200
+    except aiohttp.ClientConnectionError:
+        return False
 
 
 @pytest.mark.needs("haproxy")

@@ -162,6 +162,7 @@ async def test_a_session_that_is_behind_too_many_removals_starts_over():
 @pytest.mark.parametrize(("release", "is_current"), [("0.8.0", False), ("0.9.0", True)])
 async def test_a_node_that_ignores_forward_auth_gets_the_services_routes_closed(leader, release, is_current):
     await set_routes(leader.store, A, B)
+    await put(leader.store, NODES, replace(leader.node(), description=NodeDescription(engine_version=release)))
     async with leader.worker(edge=True, release=release) as worker:
         await worker.next("edge")
         await set_routes(leader.store, replace(A, forward_auth=ForwardAuthSpec("login", 80)), B)

@@ -276,12 +276,11 @@ async def test_logs_resume_after_the_last_received_line(client: Client, cluster:
     assert [request.since for method, request in cluster.calls if method == "SearchLogs"] == [0.0, 2.0]
 
 
-async def test_logs_leave_out_the_tasks_that_were_removed(client: Client, cluster: FakeCluster) -> None:
-    await client.converge((await client.services.create(make_spec("web"))).service)
-    task = (await client.tasks.list())[0]
-    cluster.output = [pb.LogLine(task_id="removed", at=1.0, data=b"a"), pb.LogLine(task_id=task.id, at=2.0, data=b"b")]
-    assert [line.data async for batch in client.logs("web") for line in batch.lines] == [b"b"]
-    assert [line.data async for batch in client.search_logs("web") for line in batch.lines] == [b"a", b"b"]
+async def test_logs_ask_only_for_current_tasks(client: Client, cluster: FakeCluster) -> None:
+    cluster.output = [pb.LogLine(task_id="t", at=1.0, data=b"a")]
+    for read in (client.logs, client.search_logs):
+        assert [line.data async for batch in read("web") for line in batch.lines] == [b"a"]
+    assert [request.current_only for method, request in cluster.calls if method == "SearchLogs"] == [True, False]
 
 
 async def test_a_watch_from_too_long_ago_is_compacted(client: Client, cluster: FakeCluster) -> None:
