@@ -64,7 +64,7 @@ class Reason(enum.StrEnum):
     NOT_RESTARTED = "not_restarted"
     NOT_READY_IN_TIME = "not_ready_in_time"
     HALF_INITIALIZED = "half_initialized"
-    SHARED_DATABASE = "shared_database"
+    SHARED_DATABASE = "shared_database"  # only in verdicts that 0.9.0 has stored
     HOOK_FAILED = "hook_failed"
     ANALYSIS_FAILED = "analysis_failed"
     CANARY_FAILED = "canary_failed"

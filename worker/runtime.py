@@ -86,7 +86,6 @@ from swarmpy.worker.task.journal import FileJournal
 from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import watch_oom_kills
 from swarmpy.worker.task.runner import TaskRunner
-from swarmpy.worker.task.shared_databases import SharedDatabaseMonitor
 from swarmpy.worker.taskhost.client import TaskExit, TaskHostClient
 from swarmpy.worker.taskhost.client import socket_path as task_host_socket
 from swarmpy.worker.volume.expiry import delete_expired_volumes
@@ -412,11 +411,6 @@ class TaskRuntime:
             lambda task: written_volumes(task, self.facts()),
             self.containers.executor.network_namespace,
             lambda task_id: self.runner.is_live(task_id),  # noqa: PLW0108  # no runner yet
-            SharedDatabaseMonitor(
-                lambda: self.runner.assignments.values(),  # noqa: PLW0108  # no runner yet
-                self.containers.volumes.data_dir,
-                self._clock,
-            ),
             self._clock,
         )
 

@@ -42,7 +42,6 @@ from swarmpy.manager.policy.baseline import REGRESSION_HINT, is_taking_over
 from swarmpy.manager.policy.update_policy import is_rollback
 from swarmpy.model.networking.endpoints import TargetPort
 from swarmpy.model.placement.desired_slots import DesiredSlotState
-from swarmpy.model.placement.shared_volumes import shared_database_problem
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import RunState, TaskState, UpdateState
 from swarmpy.model.workload.failures import all_runs
@@ -299,12 +298,6 @@ def _has_half_initialized_data(context: ServiceContext, slot: JudgedSlot) -> Fin
     return Finding(VerdictState.BAD, Reason.HALF_INITIALIZED, f"{cause}; {fix}")
 
 
-def _shares_a_database(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    service, path = context.service, slot.head.shared_database
-    problem = shared_database_problem(service, path) if path and not is_rollback(service) else ""
-    return Finding(VerdictState.BAD, Reason.SHARED_DATABASE, problem, slot.head) if problem else None
-
-
 def _has_run_once(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     return _GOOD if slot.head is slot.last and _is_finished(context.service, slot.head) else None
 
@@ -419,7 +412,6 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 
 RULES: Final = (
     Rule(_has_half_initialized_data, outside_update=True),
-    Rule(_shares_a_database, in_update=True, outside_update=True),
     Rule(_has_run_once, outside_update=True),
     Rule(_is_not_restarted, outside_update=True),
     Rule(_exits_before_proof, in_update=True),  # within `min_uptime_s`, unless it gets another try, here or elsewhere

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import copy
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from contextlib import aclosing
@@ -67,6 +68,13 @@ class Caller:
         self.random_bytes = random_bytes
         self.explain = explain
         self._managers = managers
+        self._timeout_cause = "the managers may have lost their quorum or be very busy"
+
+    def for_node(self, ref: str) -> Caller:
+        """Return a caller for the calls that a manager relays to a node. Its timeouts name that node."""
+        caller = copy.copy(self)
+        caller._timeout_cause = f"node {ref} may be very busy or unreachable"
+        return caller
 
     def request_id(self) -> str:
         """Return a request id for a new mutation. Its retries reuse the id."""
@@ -96,7 +104,7 @@ class Caller:
             try:
                 return await self._send(method, request, deadline_s)
             except grpc.RpcError as error:
-                errors.append(_translate_error(error, limit_s))
+                errors.append(self._translate_error(error, limit_s))
                 raise errors[-1] from error
 
         try:
@@ -158,7 +166,7 @@ class Caller:
                 raise failures[0] from None
             raise
         except grpc.RpcError as error:
-            raise _translate_error(error, limit_s) from error
+            raise self._translate_error(error, limit_s) from error
 
     async def stream(
         self, open_call: Callable[[], Any], convert: Callable[[Any], T], timeout_s: float | None = None
@@ -177,9 +185,9 @@ class Caller:
             async for response in call:
                 yield convert(response)
         except grpc.RpcError as error:
-            raise _translate_error(error, limit_s) from error
+            raise self._translate_error(error, limit_s) from error
         except TimeoutError as error:
-            raise _timeout_error(limit_s) from error
+            raise self._timeout_error(limit_s) from error
         finally:
             call.cancel()
 
@@ -233,21 +241,16 @@ class Caller:
         )
         return await retrying(retry_attempt)
 
+    def _translate_error(self, error: grpc.RpcError, limit_s: float) -> SwarmError:
+        from swarmpy.rpc.status import to_error
+
+        translated = to_error(error)
+        return self._timeout_error(limit_s) if translated.code is Code.DEADLINE_EXCEEDED else translated
+
+    def _timeout_error(self, limit_s: float) -> SwarmError:
+        return SwarmError(Code.DEADLINE_EXCEEDED, f"no response within {limit_s:g} s: {self._timeout_cause}; try again")
+
 
 def may_retry(error: BaseException) -> bool:
     """Return whether the error is transient, so that the call may be retried."""
     return isinstance(error, SwarmError) and error.retryable
-
-
-def _translate_error(error: grpc.RpcError, limit_s: float) -> SwarmError:
-    from swarmpy.rpc.status import to_error
-
-    translated = to_error(error)
-    return _timeout_error(limit_s) if translated.code is Code.DEADLINE_EXCEEDED else translated
-
-
-def _timeout_error(limit_s: float) -> SwarmError:
-    return SwarmError(
-        Code.DEADLINE_EXCEEDED,
-        f"no response within {limit_s:g} s: the managers may have lost their quorum or be very busy; try again",
-    )

@@ -43,7 +43,7 @@ class NodeClient:
             raise invalid(f"a node's name or id must have 1 to {MAX_REF_BYTES} bytes: see `swarmpy node ls`")
         self._metadata = ((NODE_KEY, encoded), *metadata)
         self._transport = transport
-        self._call = call
+        self._call = call.for_node(ref)
 
     @cached_property
     def containers(self) -> Containers:

@@ -58,12 +58,13 @@ class Volumes:
         """Remove an unused volume. With `force`, a missing volume is not an error."""
         await self._call(self._stub.Remove, pb.RemoveVolumeRequest(name=name, force=force), PRUNE_TIMEOUT_S)
 
-    async def list_of_stack(self, stack: str) -> Sequence[LocalVolume]:
+    async def list_of_stack(self, stack: str, *, timeout_s: float | None = PRUNE_TIMEOUT_S) -> Sequence[LocalVolume]:
         """Return the named volumes that were created for a stack.
 
-        Users with the deployer role on the stack may call this on any node.
+        The node first finishes saving the files of the stack's stopped tasks, which may add volumes. Users with the
+        deployer role on the stack may call this on any node.
         """
-        response = await self._call(self._stub.ListOfStack, pb.StackVolumeRequest(stack=stack))
+        response = await self._call(self._stub.ListOfStack, pb.StackVolumeRequest(stack=stack), timeout_s)
         return [from_proto(volume, LocalVolume) for volume in response.volumes]
 
     async def remove_of_stack(self, stack: str, name: str) -> str:

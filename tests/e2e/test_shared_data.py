@@ -44,14 +44,13 @@ async def deploy(swarm, tmp_path, stack, script, monitor):
     return await swarm.nodes[0].cli("stack", "deploy", "-c", str(file), stack, check=False)
 
 
-async def test_replicas_see_each_others_files_and_may_not_share_a_database(swarm, tmp_path):
+async def test_replicas_see_each_others_files_and_may_share_a_database(swarm, tmp_path):
     done = await deploy(swarm, tmp_path, "shop", "touch /files/$$(hostname)", "100ms")
     assert done.status == 0 and "Warning" not in done.err, done.out + done.err
     assert len((await swarm.nodes[0].cli("service", "exec", "shop_app.2", "ls", "/files")).out.split()) == 2
 
-    failed = await deploy(swarm, tmp_path, "notes", "echo row >>/files/notes.db", "5s")
-    assert failed.status == 1 and "share the database /files/notes.db" in failed.err, failed.out + failed.err
-    assert "`notes_files-{{.Task.Slot}}`" in failed.err
+    done = await deploy(swarm, tmp_path, "notes", "echo row >>/files/notes.db", "3s")
+    assert done.status == 0 and "Warning" not in done.err, done.out + done.err
 
 
 async def test_a_replica_that_exits_on_shared_files_fails_the_deploy_with_the_edit(swarm, tmp_path):

@@ -379,7 +379,6 @@ class TaskRunner:
             self._operations.publish_running(tracked)
         if self._starts is not None and self._group is not None:
             self._group.create_task(self._starts.watch(tracked, self._operations.publish))
-            self._group.create_task(self._starts.databases.watch(tracked, self._operations.publish))
 
     def _record_start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> None:
         if self._group is not None and (at := self._files.start_end(tracked, before)):

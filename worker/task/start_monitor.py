@@ -24,7 +24,6 @@ from swarmpy.worker.machine.listening_ports import (
     tcp_listeners,
 )
 from swarmpy.worker.machine.namespace import open_in
-from swarmpy.worker.task.shared_databases import SharedDatabaseMonitor
 from swarmpy.worker.task.state import Process
 from swarmpy.worker.task.tracked_task import TrackedTask
 from swarmpy.worker.volume.first_start import FirstStartProgress, FirstStartRecords, StartObservations
@@ -54,7 +53,6 @@ class StartMonitor:
         written_volumes: Callable[[Assignment], set[str]],
         network_namespace: Callable[[str], Path | None],
         is_live: Callable[[str], bool],
-        databases: SharedDatabaseMonitor,
         clock: Clock,
     ) -> None:
         """
@@ -66,7 +64,6 @@ class StartMonitor:
         self._written_volumes = written_volumes
         self._network_namespace = network_namespace
         self._is_live = is_live
-        self.databases = databases
         self._clock = clock
 
     async def before_prepare(self, tracked: TrackedTask) -> None:

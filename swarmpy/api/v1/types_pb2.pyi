@@ -3780,7 +3780,6 @@ class TaskStatus(_message.Message):
     IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
     MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     KEPT_FILES_FIELD_NUMBER: _builtins.int
-    SHARED_DATABASE_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3802,7 +3801,6 @@ class TaskStatus(_message.Message):
     is_last_resort: _builtins.bool
     missed_deadlines: _builtins.int
     kept_files: Global___KeptFiles.ValueType
-    shared_database: _builtins.str
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3844,11 +3842,10 @@ class TaskStatus(_message.Message):
         is_last_resort: _builtins.bool = ...,
         missed_deadlines: _builtins.int = ...,
         kept_files: Global___KeptFiles.ValueType = ...,
-        shared_database: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "shared_database", b"shared_database", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
@@ -3911,7 +3908,6 @@ class Task(_message.Message):
     MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     FOLLOWS_UNHEALTHY_FIELD_NUMBER: _builtins.int
     KEPT_FILES_FIELD_NUMBER: _builtins.int
-    SHARED_DATABASE_FIELD_NUMBER: _builtins.int
     CONTINUES_FIELD_NUMBER: _builtins.int
     IS_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -3957,7 +3953,6 @@ class Task(_message.Message):
     missed_deadlines: _builtins.int
     follows_unhealthy: _builtins.bool
     kept_files: Global___KeptFiles.ValueType
-    shared_database: _builtins.str
     continues: _builtins.str
     """the earlier task whose container's files this task gets, if both are on one node"""
     is_left_behind: _builtins.bool
@@ -4034,13 +4029,12 @@ class Task(_message.Message):
         missed_deadlines: _builtins.int = ...,
         follows_unhealthy: _builtins.bool = ...,
         kept_files: Global___KeptFiles.ValueType = ...,
-        shared_database: _builtins.str = ...,
         continues: _builtins.str = ...,
         is_left_behind: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "shared_database", b"shared_database", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -37,7 +37,7 @@ async def remove_stacks_without_volumes(
     services = await remove_stacks(session, SessionConsole(session), client, names, detach=detach)
     # Listing volumes takes a request to every node, so a stack without mounts is spared that.
     stacks = sorted({service.stack for service in services if service.effective_spec.task.container.mounts})
-    kept, is_complete = await _find(session, client, stacks, warns=False) if stacks else ([], True)
+    kept, is_complete = await _find(session, client, stacks, warns=False, waits=False) if stacks else ([], True)
     kept = [volume for volume in kept if deletion_time(volume.name) is None]
     for volume in kept:
         session.warn(f"Keeping volume {volume}")
@@ -122,9 +122,13 @@ def users_in_other_stacks(services: Iterable[Service], stacks: Collection[str]) 
 
 
 async def _find(
-    session: Session, client: Client, stacks: Sequence[str], *, warns: bool = True
+    session: Session, client: Client, stacks: Sequence[str], *, warns: bool = True, waits: bool = True
 ) -> tuple[list[StackVolume], bool]:
-    """Return the stacks' volumes, and whether every node responded with its list of volumes."""
+    """Return the stacks' volumes, and whether every node responded with its list of volumes.
+
+    Args:
+        waits: give a busy node minutes to respond, as its removal of a volume gets.
+    """
     found: list[StackVolume] = []
     is_complete = True
     for node in sorted(await client.nodes.list(), key=lambda node: node.name):
@@ -133,7 +137,8 @@ async def _find(
             continue
         try:
             for stack in () if problem else stacks:
-                volumes = await client.on_node(node.id).volumes.list_of_stack(stack)
+                api = client.on_node(node.id).volumes
+                volumes = await (api.list_of_stack(stack) if waits else api.list_of_stack(stack, timeout_s=None))
                 found += (StackVolume(stack, node, volume.name) for volume in volumes)
         except SwarmError as error:
             problem = error.message

@@ -23,7 +23,7 @@ from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import explain_missing_capabilities, needed_capabilities
 from swarmpy.model.spec.service_spec import Mount, Resources, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState, VolumeAffinity
-from swarmpy.model.storage.engines import is_in_disposable
+from swarmpy.model.storage.engines import is_disposable_directory, is_scratch
 from swarmpy.model.storage.image_volumes import is_replica_volume
 from swarmpy.model.storage.mounts import (
     is_on_one_node,
@@ -34,7 +34,6 @@ from swarmpy.model.storage.mounts import (
     normalize_source,
 )
 from swarmpy.model.storage.volume_claim import source_label
-from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.update_defaults import occupies_node_ports
 
@@ -104,23 +103,19 @@ def asks_to_spread(spec: ServiceSpec) -> bool:
 
 
 def holds_data(mount: Mount) -> bool:
-    """Return False for a mount of logs, caches or a system path, whose copies on several nodes may differ."""
+    """Return False for a mount of logs, caches or a system path, which lets one service's replicas spread."""
+    target = normalize_path(mount.target)
     is_system = mount.type is MountType.BIND and is_system_path(normalize_source(mount.source))
-    return not is_system and not is_in_disposable(f"{normalize_path(mount.target)}/")
+    return not is_system and not is_scratch(target) and not is_disposable_directory(f"{target}/")
 
 
 def common_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, Mount]:
     """Return, by source, the local mounts whose data several replicas write to and expect to see alike."""
-    return {} if not (mounts := _replica_mounts(spec, directories)) or asks_to_spread(spec) else mounts
-
-
-def _replica_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, Mount]:
-    """Return, by source, the local mounts whose data the replicas share if they run on one node."""
     if spec.mode.kind.is_global or is_single_replica(spec):
         return {}
     written = [mount for mount in local_mounts(spec.task) if holds_data(mount)]
     sources = {normalize_source(mount.source): mount for mount in written}
-    shareable = shareable_mounts(spec.task, directories) if sources else {}
+    shareable = shareable_mounts(spec.task, directories) if sources and not asks_to_spread(spec) else {}
     return {source: mount for source, mount in sources.items() if source in shareable}
 
 
@@ -202,28 +197,6 @@ def shared_files_hint(spec: ServiceSpec) -> str:
             f"the replicas of {spec.name} write to the same files in {source_label(source)}, and if the program needs "
             f"them to itself, {separate_data_edit(mount)}"
         )
-    return ""
-
-
-def shared_database_problem(service: Service, path: str) -> str:
-    """Return why a change must fail if replicas write to a database at this container path; empty if it need not.
-
-    Replicas that shared those files before the change keep doing so, since an undo could not help. Replicas that ask to
-    spread share them too if they outnumber the nodes.
-    """
-    spec, before = service.spec, service.previous_spec
-    is_undone = before is None and service.spec_version > 1
-    if is_undone or spec.task.placement.volume_affinity in (VolumeAffinity.NONE, VolumeAffinity.PREFER):
-        return ""
-    shared_mounts = _replica_mounts if asks_to_spread(spec) else gathering_mounts
-    known = {} if before is None else shared_mounts(before, bind_sources(before.task))
-    for source, mount in shared_mounts(spec, bind_sources(spec.task)).items():
-        if source not in known and path.startswith(f"{normalize_path(mount.target)}/"):
-            return (
-                f"the replicas share the database {path} in {source_label(source)}, and could corrupt it: "
-                f"{separate_data_edit(mount)}; if the program allows several writers, constrain the service to one "
-                f"node, and set {SPREAD_EDIT}"
-            )
     return ""
 
 

@@ -91,7 +91,6 @@ class TaskStatus(Model, frozen=True):
 
     `kept_files` tells whether the container has files for the replica's next task. It is current when the task has
     stopped or is unhealthy. For any other running task, it may be a minute old.
-    `shared_database` (feature level 13) is the path of a database in a mount that other replicas write to as well.
     """
 
     state: TaskState
@@ -120,7 +119,6 @@ class TaskStatus(Model, frozen=True):
     is_last_resort: bool = False
     missed_deadlines: int = 0
     kept_files: KeptFiles = KeptFiles.NONE
-    shared_database: str = ""
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -128,7 +126,7 @@ class TaskStatus(Model, frozen=True):
         The limit matters because every task's status is held in memory, in messages and in the Raft log.
         """
         history = self.local_restarts
-        texts = self.message + self.error + self.not_ready_reason + self.hidden_files + self.shared_database
+        texts = self.message + self.error + self.not_ready_reason + self.hidden_files
         texts += history.error if history else ""
         if len(texts) <= MAX_STATUS_TEXT_LENGTH and texts.isprintable():
             return self
@@ -138,7 +136,6 @@ class TaskStatus(Model, frozen=True):
             error=sanitize_text(self.error),
             not_ready_reason=sanitize_text(self.not_ready_reason),
             hidden_files=sanitize_text(self.hidden_files),
-            shared_database=sanitize_text(self.shared_database),
             local_restarts=history and msgspec.structs.replace(history, error=sanitize_text(history.error)),
         )
 
@@ -238,7 +235,6 @@ class Task(Model, frozen=True):
     missed_deadlines: int = 0
     follows_unhealthy: bool = False
     kept_files: KeptFiles = KeptFiles.NONE
-    shared_database: str = ""
     continues: str = ""
     is_left_behind: bool = False
 
@@ -271,7 +267,6 @@ class Task(Model, frozen=True):
             is_last_resort=self.is_last_resort,
             missed_deadlines=self.missed_deadlines,
             kept_files=self.kept_files,
-            shared_database=self.shared_database,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -303,7 +298,6 @@ class Task(Model, frozen=True):
             is_last_resort=status.is_last_resort,
             missed_deadlines=status.missed_deadlines,
             kept_files=status.kept_files,
-            shared_database=status.shared_database,
         )
 
     @property

@@ -14,16 +14,16 @@ from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
     START_NODES_LABEL,
     gathering_mounts,
-    shared_database_problem,
 )
 from swarmpy.model.spec.service_spec import EndpointSpec, Mount, PortSpec
 from swarmpy.model.states import Defaults, MountType, NodeState, UpdateOrder, VolumeAffinity
-from swarmpy.model.workload.service import Service
 from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_directories import LOCAL, REMOTE, abandon, member, reporting_swarm
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, where
 
 web = partial(database, "uploads", name="web", image="web:1", replicas=3)
+LOGS_AND_CACHES = ("/app/logs", "/app/tmp/", "/root/.cache", "/var/cache/x", "/var/log/a/b", "/tmp/x", "/run/x")
+DATA_BELOW_SUCH_NAMES = ("/app/tmp/uploads", "/srv/logs/archive", "/app/cache/originals")
 
 
 def with_mounts(spec, *mounts):
@@ -61,7 +61,8 @@ async def test_replicas_start_and_stay_on_one_node(defaults, order):
         (web(options=NFS), "abc"),
         (with_mounts(web(), *web().task.container.mounts, Mount(MountType.VOLUME, PER_SLOT, "/own")), "abc"),
         (with_mounts(web(), Mount(MountType.VOLUME, "site", "/site", read_only=True)), "abc"),
-        *((with_mounts(web(), Mount(MountType.VOLUME, "v", path)), "abc") for path in ("/app/logs", "/var/cache/x")),
+        *((with_mounts(web(), Mount(MountType.VOLUME, "v", path)), "abc") for path in LOGS_AND_CACHES),
+        *((with_mounts(web(), Mount(MountType.VOLUME, "v", path)), "aaa") for path in DATA_BELOW_SUCH_NAMES),
     ],
 )
 async def test_what_asks_to_spread(spec, nodes):
@@ -199,24 +200,3 @@ async def test_a_local_database_with_dumps_on_a_file_server_needs_no_confirmatio
     async with three_nodes() as swarm:
         await swarm.deploy(with_mounts(spec, dumps, *spec.task.container.mounts))
         assert not swarm.store.view().get(SERVICES, "db").at_most_one
-
-
-@pytest.mark.parametrize(
-    ("before", "spec", "path", "fails"),
-    [
-        (None, web(), "/data/notes.db", True),
-        (web(replicas=1), web(), "/data/notes.db", True),
-        (web(replicas=2), web(), "/data/notes.db", False),
-        (None, web(), "/database/notes.db", False),
-        (None, web(replicas=1), "/data/notes.db", False),
-        (None, web(volume_affinity=VolumeAffinity.NONE), "/data/notes.db", False),
-        (None, web(volume_affinity=VolumeAffinity.PREFER), "/data/notes.db", False),
-        (None, web(preferences=("spread=node.id",)), "/data/notes.db", True),
-        (None, web(max_replicas=2), "/data/notes.db", True),
-        (web(max_replicas=2), web(max_replicas=2), "/data/notes.db", False),
-        (web(max_replicas=1), web(), "/data/notes.db", True),
-    ],
-)
-def test_only_a_change_that_makes_replicas_share_a_database_fails(before, spec, path, fails):
-    problem = shared_database_problem(Service(id="web", spec=spec, previous_spec=before), path)
-    assert ("`uploads-{{.Task.Slot}}`" in problem) == fails

@@ -27,6 +27,7 @@ from swarmpy.client.adoptions import NodeAdoptions
 from swarmpy.client.call import Caller
 from swarmpy.client.containers import Containers
 from swarmpy.client.images import Images
+from swarmpy.client.node_client import NodeClient
 from swarmpy.errors import Code, SwarmError, node_removed
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.deploys.adoption import ImagePull
@@ -118,6 +119,21 @@ async def test_timeout_of_the_last_attempt_does_not_hide_earlier_errors() -> Non
     assert not answers
     with pytest.raises(SwarmError, match=r"no response within 0.2 s"):
         await Caller(reachable, timeout_s=0.2)(method, "request")
+
+
+async def test_a_stacks_volumes_are_awaited_on_a_busy_node_whose_timeout_names_it() -> None:
+    clock = InstantClock()
+
+    async def reachable() -> None:
+        return None
+
+    async def method(request: Any, *, timeout: float, metadata: Any) -> None:
+        await clock.sleep(timeout)
+        raise AioRpcError(StatusCode.DEADLINE_EXCEEDED, Metadata(), Metadata(), "Deadline Exceeded")
+
+    transport: Any = SimpleNamespace(control=lambda *_: SimpleNamespace(ListOfStack=method))
+    with pytest.raises(SwarmError, match="within 600 s: node n2 may be very busy"):
+        await NodeClient("n2", transport, Caller(reachable, timeout_s=10, clock=clock)).volumes.list_of_stack("shop")
 
 
 async def test_an_adoption_does_not_wait_out_a_rate_limit() -> None:
