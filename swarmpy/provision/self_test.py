@@ -2,16 +2,18 @@
 
 The node still runs its previous release, and so may the CLI and the leader that drive the upgrade. A manager's node
 judges the whole swarm. A worker cannot read the swarm's state, so it judges only itself, which matters if the upgrade
-skips all managers.
+skips all managers. A node also refuses while its tasks use two trees of one project directory.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 from pathlib import Path
 from typing import Final
 
 import grpc
+import msgspec
 
 from swarmpy.api.v1 import node_pb2, node_pb2_grpc
 from swarmpy.client import Client
@@ -32,6 +34,30 @@ def check_swarm(state_dir: Path) -> None:
     """
     if not asyncio.run(_may_upgrade(state_dir)):
         raise precondition(SHORT_STEPS)
+    if is_listening(str(state_dir / "run" / "node.sock")) and (service := _user_of_second_tree(state_dir)):
+        raise precondition(
+            "old and new tasks use two copies of a project directory: let updates end, or run "
+            f"`swarmpy stack deploy` for all services, then retry. The old task is of {service}"
+        )
+
+
+class _TreeUser(msgspec.Struct):
+    service: str
+
+
+def _user_of_second_tree(state_dir: Path) -> str:
+    """Return a service with a task in a forked tree of a project directory; empty if there is none.
+
+    COMPAT(0.11.0): 0.9.0 synchronizes such a tree with the current one, and this release does not.
+    """
+    for tree in state_dir.glob("volumes/*/_data/.swarmpy/*/files"):
+        record = tree.with_name("users")
+        if tree.parent.name.isdecimal() and record.is_file():
+            # 0.9.0 ignores a damaged record too, and removes the record when it retires the tree.
+            with contextlib.suppress(FileNotFoundError, msgspec.DecodeError):
+                for user in msgspec.json.decode(record.read_bytes(), type=list[_TreeUser]):
+                    return user.service
+    return ""
 
 
 async def _may_upgrade(state_dir: Path) -> bool:
