@@ -304,7 +304,6 @@ PURE: Final = (
     "manager/store/commit.py",
     "manager/store/indexes.py",
     "manager/store/overlay.py",
-    "manager/store/protections.py",
     "manager/store/snapshot.py",
     "manager/store/state.py",
     "manager/store/tables.py",

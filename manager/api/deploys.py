@@ -69,12 +69,8 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
         if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
             raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
         check_deploy_names(request.stack, request.services, request.data)
-        if request.is_staged:
-            check_deploy_size(request.stack, len(request.services))
-        # COMPAT(0.10.0): the client of 0.8.0 sends no heartbeats.
-        run = DeployRun(
-            token_id=caller.token_id, address=caller.source, waits_for=AWAITS_CLIENT if request.sends_heartbeats else ""
-        )
+        check_deploy_size(request.stack, len(request.services))
+        run = DeployRun(token_id=caller.token_id, address=caller.source, waits_for=AWAITS_CLIENT)
         now_s = self._clock.now()
         deploy = StackDeploy(
             id=new_id(self._random_bytes),
@@ -89,8 +85,7 @@ class DeploysServicer(deploys_pb2_grpc.DeploysServicer):
             is_partial=request.is_partial,
             created_at=now_s,
             updated_at=now_s,
-            # COMPAT(0.10.0): `deploys.begin` in the client of 0.8.0 starts a deploy that is not staged.
-            run=run if request.is_staged else None,
+            run=run,
         )
 
         def change(tx: Transaction) -> StackDeploy:

@@ -8,17 +8,11 @@ from swarmpy.compose.warning_format import join_words
 from swarmpy.manager.deploys.results import finished
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, Table
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploys.deploy_run import STAGING_TIMEOUT_S
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 
 AWAITS_CLIENT: Final = "waits for its command to submit the services"
-"""The `waits_for` of a deploy that is not committed, and whose client sends heartbeats."""
-OLD_STAGING_TIMEOUT_S: Final = 600.0  # COMPAT(0.10.0): the client of 0.8.0 sends no heartbeats
+"""The `waits_for` of a deploy that is not committed."""
 _MAX_NAMED: Final = 8
-
-
-def staging_timeout_s(deploy: StackDeploy) -> float:
-    return STAGING_TIMEOUT_S if deploy.run is not None and deploy.run.waits_for else OLD_STAGING_TIMEOUT_S
 
 
 def end_uncommitted(

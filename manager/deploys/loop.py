@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.deploys import applying, restoring, undoing
-from swarmpy.manager.deploys.interruptions import end_uncommitted, staging_timeout_s
+from swarmpy.manager.deploys.interruptions import end_uncommitted
 from swarmpy.manager.deploys.ordering import is_stack_empty
 from swarmpy.manager.deploys.probes import SendRequest, find_statuses
 from swarmpy.manager.deploys.refusals import after_exception, after_refusal
@@ -29,7 +29,7 @@ from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STACK_DEPLOY
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
-from swarmpy.model.deploys.deploy_run import DeployPhase
+from swarmpy.model.deploys.deploy_run import STAGING_TIMEOUT_S, DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.util.clock import Clock, ClockJumpDetector
 
@@ -156,7 +156,7 @@ class DeployController:
         """Restart a deploy's timeout after each write by its client. A new leader grants the whole timeout again."""
         now_s, known = self._clock.monotonic(), self._staging_deadlines
         self._staging_deadlines = {
-            (deploy.id, deploy.version): known.get((deploy.id, deploy.version), now_s + staging_timeout_s(deploy))
+            (deploy.id, deploy.version): known.get((deploy.id, deploy.version), now_s + STAGING_TIMEOUT_S)
             for deploy in deploys
             if deploy.is_staging
         }

@@ -61,8 +61,6 @@ def begin_deploy(tx: Transaction, deploy: StackDeploy) -> StackDeploy:
     history, now_s = stack_deploys(tx, deploy.stack), deploy.created_at
     for earlier in history[MAX_DEPLOYS - 1 :]:
         tx.delete(STACK_DEPLOYS, earlier.id)
-    if deploy.run is None:  # COMPAT(0.10.0): the client of 0.8.0 can carry out a deploy itself
-        supersede_running(tx, deploy, now_s)
     for earlier in (other for other in stack_deploys(tx, deploy.stack) if not other.ended_at and not other.is_active):
         judged = with_result(tx, earlier, now_s)
         if not judged.ended_at and earlier.overlaps(deploy):
@@ -94,9 +92,7 @@ def supersede_running(tx: Transaction, later: StackDeploy, now_s: float) -> None
         kept = {name for name, event in state.latest.items() if event.kind is DeployEventKind.KEPT}
         if is_applying and later.is_partial and all(entry.name in kept for entry in later.services):
             continue
-        if later.run and any(
-            event.kind is DeployEventKind.REMOVED and event.successor for event in state.latest.values()
-        ):
+        if any(event.kind is DeployEventKind.REMOVED and event.successor for event in state.latest.values()):
             stopped = undoing(earlier, later.summary, now_s) if is_applying else earlier
         elif is_applying and not (state.pending or run.pruned or run.unused or awaits_test(run)):
             stopped = replace(with_run(earlier, phase=DeployPhase.DONE, waits_for="", awaited=()), is_submitted=True)
@@ -118,25 +114,11 @@ def _check_no_restore(view: StoreView, stack: str) -> None:
 
 
 def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed: bool) -> None:
-    """Record that the client of a deploy will make no more changes.
-
-    Raises:
-        SwarmError: OUT_OF_SEQUENCE if the client reports success, but a deploy that started later has begun.
-    """
+    """Record that the client of a deploy has given up. Only the leader ends a committed deploy."""
     if deploy.is_staging:
         result = DeployResult.FAILED if has_failed else DeployResult.INTERRUPTED
         cause = "an error stopped it" if has_failed else "its command was stopped"
         tx.update(STACK_DEPLOYS, end_uncommitted(tx, deploy, result, cause, now_s))
-    if deploy.run is not None:
-        return  # only the leader ends a committed deploy
-    if not has_failed:
-        check_no_later(tx, deploy, ())
-        tx.update(STACK_DEPLOYS, replace(deploy, is_submitted=True, updated_at=now_s))
-        return
-    judged = with_result(tx, deploy, now_s)
-    has_cause = judged.result is DeployResult.FAILED
-    message = judged.message if has_cause else "an error stopped it before it made all changes"
-    tx.update(STACK_DEPLOYS, finished(judged, DeployResult.FAILED, message, now_s))
 
 
 def find_deploy(view: StoreView, caller: Principal, deploy_id: str) -> StackDeploy:

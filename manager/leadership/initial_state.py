@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import contextlib
 from pathlib import Path
+from typing import Final
 
 import msgspec
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
@@ -21,6 +21,9 @@ from swarmpy.model.features import LAST_LEVEL
 from swarmpy.security.sealing import unseal
 
 log = structlog.get_logger()
+
+_DIRECTORY_BACKUPS_LEVEL: Final = 13
+"""Below this level, backups left out directories. Opening such state must not add them: only a deploy does."""
 
 
 class ClusterInitializer:
@@ -75,7 +78,10 @@ def _raise_old_level(tx: Transaction) -> None:
 
     Such an upgrade, or its rollback, would switch nodes to a release that cannot run at this level.
     """
-    tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), LAST_LEVEL))
+    cluster = get_cluster(tx)
+    if cluster.feature_level < _DIRECTORY_BACKUPS_LEVEL:
+        cluster = msgspec.structs.replace(cluster, finalized_revision=tx.revision)
+    tx.update(CLUSTERS, msgspec.structs.replace(cluster, feature_level=LAST_LEVEL))
     for upgrade in [upgrade for upgrade in tx.all(UPGRADES) if not upgrade.has_ended or upgrade.not_restored]:
         is_complete = upgrade.state in (UpgradeState.UPGRADED, UpgradeState.FINALIZED)
         state = UpgradeState.FINALIZED if is_complete else UpgradeState.CANCELED

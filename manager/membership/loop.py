@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 import structlog
+from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.membership.group import RaftGroup, active_members, demoted_members, member_ids_of
@@ -23,7 +24,6 @@ from swarmpy.manager.membership.plan import (
     sync_manager_statuses,
 )
 from swarmpy.manager.raft.types import MemberChange, MemberChangeKind, MembershipChangeEntry
-from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, MANAGERS, NODES, UPGRADES
 from swarmpy.manager.store.transaction import Transaction
@@ -165,6 +165,6 @@ def _write_rows(rows: list[Node], level: int | None, now_s: float) -> Callable[[
             revision = row.spec_revision if is_same else tx.revision
             tx.update(NODES, with_spec(row, row.spec, revision=revision, now_s=now_s))
         if level is not None:
-            tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), level))
+            tx.update(CLUSTERS, replace(get_cluster(tx), feature_level=level))
 
     return change

@@ -70,7 +70,7 @@ class Deploys:
             SwarmError: the deploy was refused, and changed no service; or as `follow`.
         """
         names = [service.spec.name for service in services]
-        begun = await self.steps.begin(stack, await self.steps.ticket(), names, is_staged=True)
+        begun = await self.steps.begin(stack, await self.steps.ticket(), names)
         async with self.steps.staging(begun):
             committed = await self.steps.commit(
                 begun,
@@ -137,12 +137,8 @@ class DeploySteps:
         source: SourceRevision | None = None,
         subject: str = "",
         author: str = "",
-        is_staged: bool = False,
     ) -> StackDeploy:
         """Record a deploy before its first change. For the arguments, see `StackDeploy`.
-
-        Args:
-            is_staged: the managers change the services, instead of the client; see `commit`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if a deploy with a later ticket has already been recorded.
@@ -155,7 +151,7 @@ class DeploySteps:
             is_partial=is_partial,
             subject=subject,
             author=author,
-            is_staged=is_staged,
+            is_staged=True,
             sends_heartbeats=True,
         )
         fill(request.ticket, ticket)

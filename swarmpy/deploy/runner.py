@@ -163,7 +163,6 @@ class DeployRunner:
             source=images.source,
             subject=subject,
             author=author,
-            is_staged=True,
         )
 
     async def _prepare(self, built: ConvertedStack) -> None:

@@ -19,7 +19,7 @@ async def wait_for_deploy(listener: DeployListener, client: Client, name: str, o
     deploy = next(iter(await client.deploys.list(name)), None)
     if deploy is None:
         raise not_found(f"no `swarmpy stack deploy` is recorded for stack {name}: see `swarmpy stack ls`")
-    if deploy.run is None and deploy.result is DeployResult.IN_PROGRESS:  # COMPAT(0.10.0): 0.8.0's `deploys.begin`
+    if deploy.run is None and deploy.result is DeployResult.IN_PROGRESS:  # stored by a release before 0.9.0
         raise precondition(
             f"an older release is running the deploy of stack {name}: see `swarmpy stack history {name}`"
         )

@@ -38,15 +38,6 @@ LAST_LEVEL: Final = 13
 DATA_RULES: Final = 14  # COMPAT(0.11.0)
 """The feature level at which this release's rules for data begin."""
 
-PROTECTIONS: Final = 13  # COMPAT(0.10.0)
-"""Minimum feature level at which the rules for data and health also hold in a swarm with Docker's defaults."""
-
-BACKUP_SCOPE: Final = 13  # COMPAT(0.10.0)
-"""Minimum feature level at which backups cover directories and each node's copy of a volume, and record their pause."""
-
-MESH_CHOICE: Final = 13  # COMPAT(0.10.0)
-"""Minimum feature level at which an admin can decline the mesh, and a swarm without it has an issue until then."""
-
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like the last release, for testing upgrades."""
 

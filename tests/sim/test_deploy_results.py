@@ -1,4 +1,4 @@
-"""The result that the managers derive for a stack deploy, whatever becomes of its client."""
+"""The result that the managers derive for a stack deploy that the leader does not run, or no longer does."""
 
 import pytest
 from msgspec.structs import replace
@@ -19,10 +19,26 @@ def with_image(spec, reference, **fields):
     return replace(spec, task=replace(spec.task, container=replace(spec.task.container, image=reference)), **fields)
 
 
+class ClientDeploy(Deploy):
+    """A deploy whose client makes the changes, as state from before 0.9.0 may have it."""
+
+    async def begin(self, *services, **fields):
+        await super().begin(*services, **fields)
+        await self._change(run=None)
+
+    async def end(self):
+        await self._change(is_submitted=True, updated_at=self._cluster.clock.now())
+
+    async def _change(self, **fields):
+        await self._cluster.store.update(
+            lambda tx: tx.update(STACK_DEPLOYS, replace(tx.get(STACK_DEPLOYS, self.begun.id), **fields))
+        )
+
+
 async def deploy(world, name, *, ends=True, on_failure=FailureAction.ROLLBACK, **fields):
     """Deploy an image to the web service, and leave like a detached client or, unless it `ends`, like a killed one."""
     cluster, old = world.cluster, world.cluster.service(WEB)
-    client = await Deploy.start(cluster, ADMIN)
+    client = await ClientDeploy.start(cluster, ADMIN)
     await client.begin(WEB, DATABASE)
     spec = with_image(old.spec, name, update=replace(old.spec.update, failure_action=on_failure), **fields)
     if spec != old.spec:
@@ -104,7 +120,7 @@ async def test_a_canary_is_in_progress_until_it_is_aborted(world):
 @scenario
 async def test_a_new_service_succeeds_only_if_it_stays_up(world):
     for name, crashes in (("shop_good", False), ("shop_bad", True)):
-        client = await Deploy.start(world.cluster, ADMIN)
+        client = await ClientDeploy.start(world.cluster, ADMIN)
         await client.begin(name, is_partial=True)
         spec = with_image(initial_spec(WEB), image(1, crashes=crashes), name=name, routes=())
         await world.cluster.call(client.caller, "CreateService", spec=to_proto(spec))

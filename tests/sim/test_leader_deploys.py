@@ -297,7 +297,7 @@ async def test_the_leader_writes_with_the_authors_rights(world):
 @scenario
 async def test_no_one_else_stages_specs_for_an_admins_deploy(world):
     admin, other = connect(world.cluster).deploys, connect(world.cluster, await deployer(world)).deploys
-    begun = await admin.steps.begin(APP, await admin.steps.ticket(), ["app_web"], is_staged=True)
+    begun = await admin.steps.begin(APP, await admin.steps.ticket(), ["app_web"])
     with pytest.raises(SwarmError, match="did not begin this deploy") as raised:
         await other.steps.commit(begun, [service("web", 1, port=22)])
     assert raised.value.code is Code.PERMISSION_DENIED
@@ -315,24 +315,13 @@ async def test_a_deploy_that_is_never_committed_changes_nothing_and_leaves_nothi
 @scenario
 async def test_heartbeats_keep_a_slow_client_alive_across_an_election(world):
     app, steps = await deployed(world, service("web", 1)), connect(world.cluster).deploys.steps
-    begun = await steps.begin(APP, await steps.ticket(), ["app_web"], is_staged=True)
+    begun = await steps.begin(APP, await steps.ticket(), ["app_web"])
     async with steps.staging(begun):
         await world.cluster.wait(2 * STAGING_TIMEOUT_S)
         await world.cluster.elect_leader()
         await world.cluster.wait(2 * STAGING_TIMEOUT_S)
         await steps.commit(begun, [service("web", 2)])
     assert (await app.finish()).result is SUCCEEDED
-
-
-@scenario
-async def test_a_client_without_heartbeats_has_ten_minutes(world):
-    app = await deployed(world, service("web", 1))
-    ticket = (await world.cluster.call_deploys(ADMIN, "GetDeployTicket")).ticket
-    await world.cluster.call_deploys(ADMIN, "BeginDeploy", stack=APP, ticket=ticket, is_staged=True)
-    await world.cluster.wait(590)
-    assert app.latest.is_staging
-    await world.cluster.wait(15)
-    assert app.latest.result is DeployResult.INTERRUPTED
 
 
 @scenario
@@ -556,7 +545,7 @@ async def test_a_deploy_of_the_reverted_file_ends_the_issue_of_a_failed_update(w
 @scenario
 async def test_a_deploy_can_be_canceled_before_its_commit(world):
     app, steps = await deployed(world, service("web", 1)), connect(world.cluster).deploys.steps
-    begun = await steps.begin(APP, await steps.ticket(), ["app_web"], is_staged=True)
+    begun = await steps.begin(APP, await steps.ticket(), ["app_web"])
     assert "preparing" in (await run_command(world.cluster, "operation", "ls")).output
     assert (await run_command(world.cluster, "operation", "cancel", "deploy/app/2")).output.startswith("Canceled")
     with pytest.raises(SwarmError, match="canceled it; it had changed nothing"):

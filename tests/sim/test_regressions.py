@@ -375,8 +375,7 @@ async def test_a_young_replica_of_an_old_service_without_a_verdict_fails_no_depl
     await world.change(SERVICES, web.id, verdict=None, created_at=web.created_at - 900, updated_at=web.updated_at - 900)
     (process,) = world.cluster.serving("app_web")
     world.cluster.workers[process.node].crash(process)
-    deploys = connect(world.cluster).deploys
-    await deploys.steps.end(await deploys.steps.begin("app", await deploys.steps.ticket(), ["app_web"]))
+    await app.deploy(service("web", 1))
     await world.until(lambda: app.latest.ended_at)
     assert app.latest.result is SUCCEEDED
     assert world.cluster.service("app_web").verdict is not None

@@ -397,7 +397,7 @@ async def upgrade_database(app, **options) -> None:
     """Deploy only a database that refuses its files."""
     deploys = connect(app.cluster).deploys
     await app.cluster.clock.sleep(0.001)
-    begun = await deploys.steps.begin(APP, await deploys.steps.ticket(), ["app_db"], is_partial=True, is_staged=True)
+    begun = await deploys.steps.begin(APP, await deploys.steps.ticket(), ["app_db"], is_partial=True)
     await app.start(db(2, "-crash"), begun=begun, **options)
     assert (await app.finish()).result is FAILED
 

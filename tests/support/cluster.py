@@ -17,7 +17,6 @@ from typing import Final, Protocol
 import msgspec
 
 from swarmpy.manager.policy.pending_reasons import RESOURCES, PendingReason
-from swarmpy.manager.store.protections import with_feature_level
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -228,7 +227,7 @@ class FakeWorkers:
 
 
 def finalize_upgrade(tx: Transaction) -> None:
-    tx.update(CLUSTERS, with_feature_level(tx, get_cluster(tx), features.LEVEL))
+    tx.update(CLUSTERS, msgspec.structs.replace(get_cluster(tx), feature_level=features.LEVEL))
 
 
 class FakeCluster:

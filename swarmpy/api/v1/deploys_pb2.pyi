@@ -647,13 +647,8 @@ class BeginDeployRequest(_message.Message):
     subject: _builtins.str
     author: _builtins.str
     is_staged: _builtins.bool
-    """COMPAT(0.10.0): only the client of 0.8.0 may leave it false.
-    the leader makes the changes of services: see StageDeploy
-    """
+    """COMPAT(0.11.0): managers of 0.9.0 need these two to be true."""
     sends_heartbeats: _builtins.bool
-    """COMPAT(0.10.0): only the client of 0.8.0 leaves it false.
-    until the commit: see StageDeploy
-    """
     @_builtins.property
     def ticket(self) -> Global___DeployTicket: ...
     @_builtins.property

@@ -2,7 +2,6 @@
 
 from typing import Final
 
-from swarmpy.model import features
 from swarmpy.model.access.settings import DEFAULT_ACCESS, AccessSpec
 from swarmpy.model.base import Model
 from swarmpy.model.logs.settings import DEFAULT_LOG_SETTINGS, LogSettings
@@ -104,9 +103,8 @@ class Cluster(Model, frozen=True):
     completes rotations of the root CA and the unlock key. `MeshStatus` names its own writers. A recovery writes
     `recovered_at`, and so does the API when an admin accepts older state.
 
-    `unprotected_until` (feature level 13) is the creation time of the newest service that existed when the rules for
-    data and health began; 0 if they always held. The write that raises `feature_level` sets it, and also
-    `finalized_revision`: a service's directories are backed up once it has been deployed after that store revision.
+    `finalized_revision` is the store revision at which state from before 0.9.0 was raised to level 13, or else 0. A
+    service's directories are backed up once it has been deployed after that. Only 0.9.0 uses `unprotected_until`.
 
     `is_drill` (feature level 13) marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
     API clears it.
@@ -130,14 +128,6 @@ class Cluster(Model, frozen=True):
     unprotected_until: float = 0.0
     finalized_revision: int = 0
     is_drill: bool = False
-
-    @property
-    def awaits_protections(self) -> bool:
-        """Whether the rules for data and health have yet to begin, which they do when the upgrade is finalized.
-
-        COMPAT(0.10.0): managers of 0.8.0 apply these rules only with the safe defaults, and may still lead.
-        """
-        return self.feature_level < features.PROTECTIONS and not self.spec.has_safe_defaults
 
     @property
     def identity(self) -> str:

@@ -166,7 +166,7 @@ class Service(Model, frozen=True):
         `retry_revision`, `release_request`, `member_override`: the API.
         `acknowledged_files` (the paths at which unsaved files are no issue): the API.
         `acknowledged_rescues` (the `UnsavedFiles.rescue_id` of rescues that nodes may delete): the API.
-        `has_acknowledged_protections` (feature level 13; see `swarmpy.model.deploys.protection_changes`): the API.
+        `has_acknowledged_protections`: only 0.9.0 uses it.
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
         `sent_directories`: `manager/volumes/sent_directories.py`. The API sets their `is_acknowledged`.

@@ -30,9 +30,9 @@ class Deploy:
         await cluster.clock.sleep(0.001)  # no two commands start at the same instant
         return cls(cluster, caller, (await cluster.call_deploys(caller, "GetDeployTicket")).ticket)
 
-    async def begin(self, *services: str, is_partial: bool = False, is_staged: bool = False) -> None:
+    async def begin(self, *services: str, is_partial: bool = False) -> None:
         fields = {"stack": STACK, "ticket": self._ticket, "services": services, "is_partial": is_partial}
-        response = await self._cluster.call_deploys(self._user, "BeginDeploy", is_staged=is_staged, **fields)
+        response = await self._cluster.call_deploys(self._user, "BeginDeploy", **fields)
         self.begun = from_proto(response.deploy, StackDeploy)
         self.caller = dataclasses.replace(self._user, in_deploy=response.deploy.id)
 

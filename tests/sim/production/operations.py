@@ -291,19 +291,18 @@ class Operations(Actor):
             if is_bad(spec.task.container.image):  # a dump's loader would fail
                 self.model.disturb(self.cluster, volume)
         deploy, self.model.is_build_overtaken = await Deploy.start(self.cluster, caller), True
-        is_staged = caller is ADMIN and number % 2 == 0  # the leader needs a stored token to act for the deployer
-        await deploy.begin(spec.name, is_partial=True, is_staged=is_staged)
+        await deploy.begin(spec.name, is_partial=True)
         before = self.cluster.service(spec.name)
         is_new = spec.task.container.image != before.spec.task.container.image
         auth = None if is_swarm_image(spec.task.container.image) else shop.credentials(number)
         is_killed = self.rng.random() < 0.1
-        if is_staged:
+        if caller is ADMIN and number % 2 == 0:  # the leader needs a stored token to act for the deployer
             is_complete = await self._commit(deploy, DesiredService(spec, auth=auth))
         else:
             response = await self._update(deploy.caller, spec, deploy_id=str(number), auth=auth and to_proto(auth))
             if not is_killed:
                 await deploy.end(has_failed=response is None)
-            is_complete = response is not None and not is_killed
+            is_complete = False  # the deploy is never committed
         after = self.cluster.service(spec.name)
         # A new image may have failed and been rolled back before the command returned. It is still the latest deploy.
         if after.spec != before.spec or (is_new and after.spec_version > before.spec_version):

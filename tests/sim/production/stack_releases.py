@@ -77,7 +77,7 @@ class Releases:
         deploys, names = connect(self.cluster).deploys, [one.spec.name for one in services]
         await self.start(
             *services,
-            begun=await deploys.steps.begin(APP, await deploys.steps.ticket(), names, is_partial=True, is_staged=True),
+            begun=await deploys.steps.begin(APP, await deploys.steps.ticket(), names, is_partial=True),
         )
 
     async def start_and_kill(self, services: Sequence[DesiredService], calls: int, **options) -> None:

@@ -77,14 +77,14 @@ async def rig(shop):  # noqa: F811  # the imported fixture
 async def test_compose_runs_again_and_the_attempt_can_no_longer_commit(rig):
     ticket = await rig.client.deploys.steps.ticket()
     record = await rig.copied()
-    begun = await rig.client.deploys.steps.begin("shop", ticket, [], is_staged=True)
+    begun = await rig.client.deploys.steps.begin("shop", ticket, [])
     await rig.wait(SILENCE_S - 1)
     assert not rig.handed_back
     await rig.wait(LONG_S)
     assert ([adoption.containers for adoption in rig.handed_back], rig.issues()) == ([CONTAINERS], [])
     late_calls = (
         lambda: rig.client.deploys.steps.commit(begun, []),
-        lambda: rig.client.deploys.steps.begin("shop", ticket, [], is_staged=True),
+        lambda: rig.client.deploys.steps.begin("shop", ticket, []),
         lambda: rig.client.adoptions.store(record),
     )
     for call in late_calls:

@@ -40,7 +40,7 @@ async def test_the_later_start_wins_even_if_nothing_was_written_between_the_star
     assert early.revision == late.revision
     first = await begin(swarm.admin, ticket=early)
     await begin(ann, ticket=late, source=SourceRevision("3f2a1c9" + "0" * 33), subject="Fix\x1b[31m the cart")
-    for call in (swarm.admin.deploys.steps.end(first), begin(swarm.admin, ticket=early)):
+    for call in (swarm.admin.deploys.steps.commit(first, []), begin(swarm.admin, ticket=early)):
         error = await expect_error(call)
         assert error.code is Code.OUT_OF_SEQUENCE
         assert 'token:ann deployed 3f2a1c9 "Fix the cart" at ' in error.message
@@ -71,7 +71,7 @@ async def test_every_write_of_a_superseded_deploy_is_refused(swarm):
             client.networks.create(NetworkSpec("shop_new", LABELS)),
             client.networks.remove("shop_net"),
         ):
-            assert "superseded" in (await expect_error(call)).message
+            assert "has been stopped: local deployed stack shop" in (await expect_error(call)).message
     assert swarm.store.revision == revision
 
 

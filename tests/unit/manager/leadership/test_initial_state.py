@@ -43,6 +43,14 @@ async def test_one_write_raises_the_level_and_ends_an_old_upgrade(tmp_path, befo
         assert (upgrade.state, upgrade.has_ended, upgrade.nodes) == (after, True, nodes)
 
 
+async def test_directories_in_old_state_join_backups_only_with_a_later_deploy(tmp_path) -> None:
+    async with running_store() as store:
+        await put(store, CLUSTERS, Cluster(id="c", feature_level=12))
+        revision = store.revision
+        await ClusterInitializer(store, tmp_path / "seed").run()
+        assert revision <= store.view().get(CLUSTERS, "c").finalized_revision <= store.revision
+
+
 async def test_upgrade_from_the_last_release_is_left_alone(tmp_path) -> None:
     async with running_store() as store:
         await put(store, CLUSTERS, Cluster(id="c", feature_level=LAST_LEVEL))
