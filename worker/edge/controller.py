@@ -370,7 +370,8 @@ class EdgeController:
             and not process.is_requested
         ):
             return False
-        admission = {name: await self._api.read_map(name) for name in ADMISSION_MAPS}
+        names = ADMISSION_MAPS if self._read_local_sources is not None else ()  # only for the PROXY protocol
+        admission = {name: await self._api.read_map(name) for name in names}
         known = self._certificate_texts | _wanted_certificates(self._state or EMPTY)
         certificates = {name: known[name] for name in self._certificates if name in known}
         try:
