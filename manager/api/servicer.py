@@ -299,7 +299,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         _pack(row, service)
 
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
-        _refuse_old_client(not (request.rollback or request.knows_at_most_one))
+        _refuse_old_client(not request.rollback and request.client_level < features.LAST_LEVEL)
         if not request.rollback and request.client_level < features.LEVEL:
             levels = required_levels(self._services.get(request.service_id).spec)
             _refuse_old_client(any(level > request.client_level for _, level in levels))

@@ -351,8 +351,7 @@ ROUTE_HANDOVERS: Final[Table[RouteHandover]] = Table(
     (_by("stack"),),
     owner=StackOwner(attrgetter("stack"), Role.OPERATOR),
     is_derived=True,
-    level=13,
 )
 RELEASE_WATCHES: Final[Table[ReleaseWatch]] = Table(
-    40, "release_watches", "release watch", ReleaseWatch, Scope.ADMIN, is_derived=True, level=13
+    40, "release_watches", "release watch", ReleaseWatch, Scope.ADMIN, is_derived=True
 )

@@ -169,7 +169,7 @@ class WorkloadClient:
                 request_id=self._request_id(),
                 service_id=found.service.id,
                 version=found.service.version,
-                knows_at_most_one=True,
+                knows_at_most_one=True,  # COMPAT(0.11.0): managers of 0.9.0 require it
                 client_level=features.LEVEL,
             )
             request.spec.CopyFrom(found.service.spec)

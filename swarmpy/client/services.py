@@ -125,7 +125,7 @@ class Services:
             deploy_id=deploy_id,
             take_routes=take_routes,
             client_level=features.LEVEL,
-            knows_at_most_one=True,  # managers take a client without it for an old one
+            knows_at_most_one=True,  # COMPAT(0.11.0): managers of 0.9.0 take a client without it for an old one
             allow_regressions=allow_regressions,
         )
         fill(request.spec, spec)

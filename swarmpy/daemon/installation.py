@@ -1,10 +1,10 @@
 """An installation of release archives, and the trial in which a node runs a release that is not its current one.
 
     /opt/swarmpy/
-        releases/0.8.0-1a2b3c4d5e6f/
-        releases/0.9.0-6f5e4d3c2b1a/
-        current -> releases/0.8.0-1a2b3c4d5e6f      what systemd starts
-        trial -> releases/0.9.0-6f5e4d3c2b1a        only during a trial
+        releases/0.9.0-1a2b3c4d5e6f/
+        releases/0.10.0-6f5e4d3c2b1a/
+        current -> releases/0.9.0-1a2b3c4d5e6f      what systemd starts
+        trial -> releases/0.10.0-6f5e4d3c2b1a       only during a trial
 
 To start a trial, swarmpyd execs the other release, and `current` stays as it is. After a crash or a power failure,
 systemd therefore starts the release that is known to work. A trial ends in one of two ways: the worker renames `trial`

@@ -25,6 +25,7 @@ from swarmpy.client.paths import sockets
 from swarmpy.client.sessions import Ready
 from swarmpy.errors import Code, SwarmError
 from swarmpy.gateway.methods import forwarded_methods
+from swarmpy.model import features
 from swarmpy.model.access.settings import AccessSpec
 from swarmpy.model.access.users import Role
 from swarmpy.model.alerts.receivers import MuteKind
@@ -111,7 +112,7 @@ OBJECT_CALLS = {
             "service_id": t.service.id,
             "version": t.service.version,
             "spec": to_proto(t.service.spec),
-            "knows_at_most_one": True,
+            "client_level": features.LEVEL,
         },
     ),
     "RestartService": (OPERATOR, by_ref("idle")),

@@ -57,7 +57,6 @@ class ControlApiHarness:
             request_id=self._id(None),
             service_id=service.id,
             version=service.version if version is None else version,
-            knows_at_most_one=True,
             client_level=features.LEVEL,
             spec=cast(types.ServiceSpec, to_proto(spec)),
         )

@@ -62,7 +62,6 @@ class Cluster:
                     "UpdateService",
                     service_id=old.id,
                     version=old.version,
-                    knows_at_most_one=True,
                     client_level=features.LEVEL,
                     **fields,
                 )

@@ -1836,7 +1836,7 @@ class UpdateServiceRequest(_message.Message):
     in_deploy: _builtins.str
     """as in CreateServiceRequest"""
     knows_at_most_one: _builtins.bool
-    """managers refuse a spec without it, since that client would drop fields"""
+    """COMPAT(0.11.0): managers of 0.9.0 refuse a spec without it"""
     allow_regressions: _builtins.bool
     """do not judge the version against what worked before"""
     client_level: _builtins.int

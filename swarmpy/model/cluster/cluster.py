@@ -106,7 +106,7 @@ class Cluster(Model, frozen=True):
     `finalized_revision` is the store revision at which state from before 0.9.0 was raised to level 13, or else 0. A
     service's directories are backed up once it has been deployed after that. Only 0.9.0 uses `unprotected_until`.
 
-    `is_drill` (feature level 13) marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
+    `is_drill` marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
     API clears it.
     """
 

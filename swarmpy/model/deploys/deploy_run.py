@@ -113,7 +113,7 @@ class DeployRun(Model, frozen=True):
         regression_test, working: the progress of the final regression test, and the entry points that must work.
         testing_since: the Unix time at which that test began to run.
         failing_since: the Unix time since which the test has failed while no service was starting; otherwise 0.
-        dependencies: the services that depend on others, with only `name` and `after` set. Needs feature level 13.
+        dependencies: the services that depend on others, with only `name` and `after` set.
     """
 
     phase: DeployPhase = DeployPhase.STAGING

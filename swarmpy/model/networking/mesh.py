@@ -58,7 +58,7 @@ class MeshStatus(Model, frozen=True):
         is_forced: the conversion stops a replica with its own data even while other replicas of its service are down.
         started_at: the Unix time at which it was requested, began to switch nodes, or was resumed.
         is_canceled: no more nodes switch until it is resumed. If none has switched, the mesh is removed.
-        is_declined: an admin has chosen to do without the mesh (feature level 13, like the next two).
+        is_declined: an admin has chosen to do without the mesh.
         retired_key: the public key of the swarm's only node when the mesh was turned off. That node leaves the mesh.
         is_on_private_network: the swarm was created with a private advertised address, so a manager that is restored
             behind NAT does not advertise its public one.

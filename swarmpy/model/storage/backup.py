@@ -249,9 +249,9 @@ class BackupStatus(Model, frozen=True):
         is_copy: other nodes have their own copies of the source, with separate backups.
         pause_s: how long the last backup paused the tasks.
         left_out: the `Omission` for which the data is not saved; empty if it is.
-        stamp: (feature level 13) the last stamp that was given to a backup.
-        has_diverged: (feature level 13) the repository has histories that grew side by side, and no admin has chosen.
-        guard: (feature level 13) written only through `manager/backups/guard.py`, also in the API's transactions.
+        stamp: the last stamp that was given to a backup.
+        has_diverged: the repository has histories that grew side by side, and no admin has chosen.
+        guard: written only through `manager/backups/guard.py`, also in the API's transactions.
     """
 
     id: str

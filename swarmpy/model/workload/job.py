@@ -21,7 +21,7 @@ class Run(Model, frozen=True):
     The component that starts a run (the API for a user, the orchestrator for a schedule) creates it and marks the runs
     that it replaces. The orchestrator records its end.
 
-    Two flags, both of feature level 13, say why a run failed. With `has_timed_out`, its tasks are stopped.
+    Two flags say why a run failed. With `has_timed_out`, its tasks are stopped.
     `is_cut_short` means that the next run was due while a task waited for one of its first retries.
     """
 

@@ -318,7 +318,7 @@ class SimulatedCluster:
         request = message_factory.GetMessageClass(descriptor.input_type)(**fields)
         # The managers refuse these updates without the fields that show a current client.
         if method == "Control/UpdateService":
-            request.knows_at_most_one, request.client_level = True, features.LEVEL
+            request.client_level = features.LEVEL
         elif method == "Control/UpdateCluster":
             request.spec.edge.proxy_protocol.SetInParent()
         return await self.send(caller, method, request)

@@ -11,6 +11,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.manager.store.tables import SERVICES
+from swarmpy.model import features
 from swarmpy.model.deploys.restrictions import describe_undo, keep_restrictions
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.rollout import RolloutPolicy
@@ -46,7 +47,7 @@ SECOND_TASKS = [
 
 
 async def update(harness: ControlApiHarness, spec: ServiceSpec) -> list[str]:
-    request = pb.UpdateServiceRequest(request_id=harness.new_id(), knows_at_most_one=True)
+    request = pb.UpdateServiceRequest(request_id=harness.new_id(), client_level=features.LEVEL)
     request.service_id, request.version = stored(harness).id, stored(harness).version
     fill(request.spec, spec)
     return list((await harness.servicer.UpdateService(request, None)).warnings)

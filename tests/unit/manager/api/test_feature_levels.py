@@ -51,5 +51,13 @@ async def test_a_follower_forwards_a_new_field_only_at_its_level(harness):
     check_storable(harness.store.view(), request)
 
 
+async def test_the_last_releases_client_cannot_update_a_service_with_a_new_field(harness):
+    await set_feature_level(harness, features.LEVEL)
+    service = await harness.create(WITH_NEW_FIELD)
+    fields = {"service_id": service.id, "version": service.version, "spec": to_proto(PLAIN)}
+    request = pb.UpdateServiceRequest(request_id=harness.new_id(), client_level=features.LAST_LEVEL, **fields)
+    assert "client is too old" in (await expect_error(harness.servicer.UpdateService(request, None))).message
+
+
 def test_only_what_the_last_release_lacks_has_a_level():
     assert {row.level for row in (*TABLES, *fields_by_path().values())} <= {0, features.LEVEL}

@@ -12,6 +12,7 @@ from swarmpy.manager.certificates.status import route_statuses
 from swarmpy.manager.dispatcher.edge import EdgeSet
 from swarmpy.manager.policy.probation import entry_point_requests, first_request
 from swarmpy.manager.policy.route_tasks import with_ready_tasks
+from swarmpy.model import features
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.config import ConfigSpec
@@ -100,14 +101,15 @@ def test_a_path_that_a_rollback_keeps_restricted_has_only_its_own_redirects():
 
 
 async def test_a_client_that_would_drop_the_options_cannot_update_the_service(a):
-    async def update_as_last_release(service):
-        spec = to_proto(routed(service.name, f"{service.name}:80,hsts"))
-        fields = {"service_id": service.id, "version": service.version, "spec": spec, "knows_at_most_one": True}
+    async def update(client_level):
+        spec = to_proto(routed("web", "web:80,hsts"))
+        fields = {"service_id": web.id, "version": web.version, "spec": spec, "client_level": client_level}
         await a.servicer.UpdateService(pb.UpdateServiceRequest(request_id=a.new_id(), **fields), None)
 
-    await update_as_last_release(await a.create(routed("login", "login:80")))
+    await a.create(routed("login", "login:80"))
     web = await a.create(routed("web", "web:80,forward-auth=login:80"))
-    assert "client is too old" in (await expect_error(update_as_last_release(web))).message
+    assert "client is too old" in (await expect_error(update(features.LAST_LEVEL - 1))).message
+    await update(features.LAST_LEVEL)
 
 
 async def test_a_page_must_exist_fit_and_stay(a):

@@ -28,6 +28,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import NodeDescription
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.networking.mesh import MeshPhase, MeshSpec, MeshStatus
 from swarmpy.model.states import Availability, NodeRole, NodeState
 from swarmpy.rpc.bootstrap import MAX_FRAME_BYTES, read_frame
@@ -333,7 +334,7 @@ async def test_only_existing_nodes_can_renew_certificates() -> None:
             door.authority.renew(name, new_csr_pem(new_key_pem()))
 
 
-@pytest.mark.parametrize("release", ["0.4.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.4.0", LAST_RELEASE])
 async def test_node_certificate_does_not_depend_on_a_clock_unless_the_node_is_outdated(release: str) -> None:
     async with open_door() as door:
         admission = await join(door.address, door.worker_token)

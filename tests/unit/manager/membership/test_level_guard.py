@@ -37,6 +37,6 @@ def test_a_node_can_act_as_an_older_release() -> None:
     assert features.read_feature_level({features.LEVEL_ENV_VAR: str(features.LAST_LEVEL)}) == features.LAST_LEVEL
     for wrong in (str(features.LAST_LEVEL - 1), "x", str(features.LEVEL + 1)):
         with pytest.raises(
-            SwarmError, match=f"{features.LEVEL_ENV_VAR}={wrong}: this release supports feature levels 12 to"
+            SwarmError, match=f"={wrong}: this release supports feature levels {features.LAST_LEVEL} to"
         ):
             features.read_feature_level({features.LEVEL_ENV_VAR: wrong})

@@ -9,6 +9,7 @@ from swarmpy.manager.dispatcher.mesh import checked_report, mesh_config, mesh_pe
 from swarmpy.manager.mesh.admission import plan_admissions
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
 from swarmpy.model.cluster.node import Capability, ManagerStatus, Node, NodeDescription, NodeMesh
+from swarmpy.model.features import LAST_RELEASE
 from swarmpy.model.networking.mesh import MeshPhase, MeshReport, MeshSpec, MeshStatus
 from swarmpy.model.validate import validate_cluster_spec
 from tests.sim.production.mesh import key_of
@@ -57,7 +58,7 @@ def test_an_admitted_node_keeps_its_address_with_a_new_key_and_its_key_with_a_pr
 
 
 def test_a_node_that_is_shutting_down_has_no_mesh_problem() -> None:
-    running = NodeDescription(hostname="a", engine_version="0.8.0", capabilities=(Capability.PROCESS,))
+    running = NodeDescription(hostname="a", engine_version=LAST_RELEASE, capabilities=(Capability.PROCESS,))
     assert "wireguard-tools" in Node("a", description=running).mesh_problem
     assert not Node("a", description=replace(running, capabilities=(Capability.DATA_PLANE,))).mesh_problem
 
