@@ -13,7 +13,7 @@ from swarmpy.model.networking.endpoints import PortHistory, SmokeTest
 from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 from swarmpy.model.spec.container import DEFAULT_HOST_CONFIG, HostConfig, PortBinding
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import FileFate, TaskState
+from swarmpy.model.states import FileFate, KeptFiles, TaskState
 from swarmpy.model.storage.image_volumes import is_image_volume
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.workload.check_context import CheckContext
@@ -59,6 +59,7 @@ class Assignment(Model, frozen=True):
 
     `file_fate` and `continues` pass a container's own files from one task of a replica to the next, and `acknowledged`
     names the service's rescued files that the node may delete. See `swarmpy.worker.executor.container.kept_files`.
+    `kept_files` is set only for a release, from the task's status.
 
     `restart` is None unless the node may restart the task in place while it has no managers. `health` is None if a
     failed health check kills the task, as in Docker.
@@ -95,6 +96,7 @@ class Assignment(Model, frozen=True):
     restart: LocalRestartPolicy | None = None
     health: HealthPolicy | None = None
     check_context: CheckContext | None = None
+    kept_files: KeptFiles = KeptFiles.NONE
 
     @property
     def task_slot(self) -> SlotId:

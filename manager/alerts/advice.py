@@ -20,7 +20,7 @@ from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.model.networking.route_status import CertificateStatus
 from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
-from swarmpy.model.states import Availability, KeptFiles, RestartCondition, TaskState, UpdateState, enum_name
+from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
 from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix
@@ -387,7 +387,7 @@ def for_closed_ports(service: Service, task: Task) -> IssueAdvice:
     return IssueAdvice(
         f"task {_task_name(service, task)} is running, but {_quote(task.port_problem)}",
         "publish the port that the program listens on, and make it listen on all addresses, not only 127.0.0.1; "
-        "if it needs no port, remove the port from the service",
+        "if it needs no port, remove the port from the service" + _old_files_hint(service, task),
     )
 
 
@@ -464,10 +464,14 @@ def _for_stopped_task(service: Service, task: Task) -> IssueAdvice:
     else:
         fix = f"read `swarmpy service logs {name}`, and correct the program or its settings"
         fix += f"; {hint}" if (hint := shared_files_hint(service.spec)) else ""
-    if task.kept_files is KeptFiles.DATA:
-        restart = f"`swarmpy service restart {name}`"
-        fix = f"{fix}; each restart keeps the container's files: if they are the cause, {restart} discards them"
-    return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix)
+    return IssueAdvice(f"task {_task_name(service, task)} {_quote(outcome)}", fix + _old_files_hint(service, task))
+
+
+def _old_files_hint(service: Service, task: Task) -> str:
+    if not task.kept_files or not task.continues:
+        return ""
+    update = f"`swarmpy service update --force {service.name}`"
+    return f"; each restart keeps the container's files: if they are the cause, {update} discards them"
 
 
 def _memory_fix(service: Service) -> str:

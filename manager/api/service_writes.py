@@ -321,7 +321,10 @@ def replace_spec(
         if lasting_template(spec) != lasting_template(service.spec):  # skipped for a mere restart
             changed = keep_engine_data(tx, changed)
         mounted = with_image_volumes(spec, changed.image_volumes, service.id)
-        tx.create(SERVICE_VERSIONS, _new_version(service.id, number, mounted, ports, pull_auth, now_s))
+        version = _new_version(service.id, number, mounted, ports, pull_auth, now_s)
+        base = tx.get(SERVICE_VERSIONS, version_id(service.id, restored_from or service.spec_version))
+        restarts = base.restarts if base and base.task.force_update == spec.task.force_update else 0
+        tx.create(SERVICE_VERSIONS, msgspec.structs.replace(version, restarts=restarts))
         # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
         changed = record_sent_directories(tx, changed)

@@ -38,6 +38,7 @@ from swarmpy.manager.api.service_writes import (
     update_service,
     validate,
 )
+from swarmpy.manager.api.update_effects import record_restart
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.store.interface import ApiStore
@@ -154,14 +155,16 @@ class ServicesApi:
         return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
 
     async def restart(self, ref: str, request_id: str) -> tuple[Service, list[str]]:
-        """Replace all tasks of a service, or run a job again, as `service update --force` does."""
+        """Replace all tasks of a service with ones that keep their containers' files, or run a job again."""
         now_s = self._clock.now()
 
         def change(tx: Transaction) -> Service:
             service = find_service(tx, ref)
             spec = pin_payloads(tx, unpin_payloads(service.spec)) if service.spec.mode.kind.is_job else service.spec
             task = msgspec.structs.replace(spec.task, force_update=spec.task.force_update + 1)
-            return replace_spec(tx, service, msgspec.structs.replace(spec, task=task), None, now_s)
+            restarted = replace_spec(tx, service, msgspec.structs.replace(spec, task=task), None, now_s)
+            record_restart(tx, restarted)
+            return restarted
 
         service = await self._store.update(change, request_id=request_id)
         return service, [*promotion_warnings(service), *service_warnings(self._store.view(), service.spec)]

@@ -6,14 +6,17 @@ from typing import Final
 
 import msgspec
 
-from swarmpy.manager.store.view import StoreView, get_cluster
+from swarmpy.manager.store.tables import SERVICE_VERSIONS
+from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
+from swarmpy.model import features
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, UpdateState
 from swarmpy.model.workload.job import ScheduleStatus, append_run, has_failed
 from swarmpy.model.workload.rollout_progress import requested_action
 from swarmpy.model.workload.rollout_status import RolloutAction
-from swarmpy.model.workload.service import Service, UpdateStatus
+from swarmpy.model.workload.service import Service, UpdateStatus, version_id
 
 _RESUMED: Final = {
     UpdateState.PAUSED: (UpdateState.UPDATING, "update resumed"),
@@ -57,6 +60,13 @@ def without_run_request(earlier: ServiceSpec, current: ServiceSpec) -> ServiceSp
         return earlier
     task = msgspec.structs.replace(earlier.task, force_update=current.task.force_update)
     return msgspec.structs.replace(earlier, task=task)
+
+
+def record_restart(tx: Transaction, service: Service) -> None:
+    """Mark a service's new version as a restart of the last one, so that its tasks continue their files."""
+    before, version = (tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version - age)) for age in (1, 0))
+    if before and version and cluster_level(tx) >= features.DATA_RULES:  # COMPAT(0.11.0): 0.9.0 would drop the field
+        tx.update(SERVICE_VERSIONS, msgspec.structs.replace(version, restarts=before.restarts + 1))
 
 
 def resume_update(service: Service, before: ServiceSpec) -> Service:

@@ -255,7 +255,7 @@ class _TaskCreator:
             version = self._tx.get(SERVICE_VERSIONS, version_id(service.id, number))
             waits = version is None or awaits_allocation(service, version)
             self._states[number] = TaskState.NEW if waits else TaskState.PENDING
-            self._matchers[number] = template_matcher(self._tx, service.id, number)
+            self._matchers[number] = template_matcher(self._tx, service.id, number, ignores_restarts=True)
         task = Task(
             id=self._new_id(),
             service_id=service.id,

@@ -15,6 +15,8 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache
 
+from msgspec.structs import replace
+
 from swarmpy.manager.policy.task_template import template_key
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
@@ -31,12 +33,17 @@ def keeps_container_files(service: Service) -> bool:
     return service.spec.task.runtime is Runtime.CONTAINER and not service.spec.mode.kind.is_job
 
 
-def template_matcher(view: StoreView, service_id: str, number: int) -> Callable[[int], bool]:
+def template_matcher(
+    view: StoreView, service_id: str, number: int, *, ignores_restarts: bool = False
+) -> Callable[[int], bool]:
     """Return a function that tells whether a version of a service runs the same tasks as version `number`."""
 
     @cache
     def key(other: int) -> bytes | None:
         version = view.get(SERVICE_VERSIONS, version_id(service_id, other))
+        if version is not None and ignores_restarts:
+            task = replace(version.task, force_update=version.task.force_update - version.restarts)
+            version = replace(version, task=task)
         return None if version is None else template_key(version)
 
     return lambda other: other == number or (key(other) is not None and key(other) == key(number))
@@ -95,7 +102,7 @@ def file_fate(view: StoreView, service: Service, task: Task) -> FileFate:
         return FileFate.RESCUE
     if task.state is TaskState.COMPLETE and task.is_settled:
         return FileFate.NONE
-    is_current = template_matcher(view, service.id, service.spec_version)(task.spec_version)
+    is_current = template_matcher(view, service.id, service.spec_version, ignores_restarts=True)(task.spec_version)
     return FileFate.RESCUE if is_current else FileFate.DISCARD
 
 

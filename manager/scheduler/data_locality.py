@@ -13,7 +13,7 @@ from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.scheduler.filters import NodeRequirements, check_ready, rejection_reason
 from swarmpy.manager.scheduler.nodes import NodeInfo, NodeSet, TaskFootprint
 from swarmpy.manager.scheduler.placement import PlacementResult
-from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
@@ -101,14 +101,16 @@ def place_near_files(
     waiting: defaultdict[PendingReason, list[str]] = defaultdict(list)
     for task in tasks:
         earlier = view.get(TASKS, task.continues) if task.continues and not task.pinned_to else None
-        if earlier is None or not earlier.kept_files or (earlier.is_wanted and not earlier.awaits_healthy_successor):
+        if earlier is None or not _may_leave_files(view, earlier, requirements.version):
             continue
-        has_failed_there = not earlier.ready_since and earlier.node_id in requirements.failing_nodes
-        if earlier.kept_files is KeptFiles.FROM_STARTS and has_failed_there:
+        # A task without data may keep running beside its successor, which gets a copy of its files.
+        has_data = earlier.kept_files is KeptFiles.DATA
+        overlaps = (
+            earlier.is_wanted and not has_data and (earlier.awaits_healthy_successor or requirements.is_start_first)
+        )
+        if not has_data and (overlaps or not earlier.ready_since) and earlier.node_id in requirements.failing_nodes:
             continue
         info = node_set.nodes.get(earlier.node_id)
-        # An unhealthy task without data keeps running beside its successor, which gets a copy of its files.
-        overlaps = earlier.is_wanted and earlier.kept_files is KeptFiles.FROM_STARTS
         if overlaps and (task.restarts >= MAX_FAILED_STARTS or info is None or rejection_reason(requirements, info)):
             continue
         stays = info is not None and stays_with_files(view, task)
@@ -119,6 +121,14 @@ def place_near_files(
         elif nodes.try_to_assign(task, earlier.node_id, is_restart=is_restart) is None:
             chosen[task.id] = earlier.node_id
     return PlacementResult(chosen, waiting)
+
+
+def _may_leave_files(view: StoreView, earlier: Task, version: ServiceVersion) -> bool:
+    """Return whether a task has files for a successor of `version`. In a restart, its node has yet to search them."""
+    before = view.get(SERVICE_VERSIONS, earlier.service_version_id) if earlier.occupies_node else None
+    if before is not None and before.task.force_update != version.task.force_update:
+        return True
+    return bool(earlier.kept_files) and (not earlier.is_wanted or earlier.awaits_healthy_successor)
 
 
 def _brief_absence(info: NodeInfo, now_s: float, *, has_data: bool) -> str:

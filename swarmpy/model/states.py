@@ -116,7 +116,7 @@ class KeptFiles(enum.IntEnum):
     """What a replica's container holds for its next task. See `swarmpy.model.storage.written_files`."""
 
     NONE = 0  # also if the node has not searched the container yet
-    FROM_STARTS = 1  # every file was written during a start, and none is a database
+    FROM_STARTS = 1  # files without recognized data: logs, caches, and what starts have written
     DATA = 2
 
 
@@ -125,7 +125,7 @@ class FileFate(enum.IntEnum):
 
     NONE = 0  # the task is a job, has done its work or was removed, so only its databases are rescued
     KEEP = 1  # they wait for the replica's next task
-    RESCUE = 2  # the replica has left them behind; they are rescued if they include data
+    RESCUE = 2  # the replica has left them behind; data is rescued, and the other files are set aside
     DISCARD = 3  # an update gives the replica fresh files, so only its databases are rescued
 
 

@@ -78,7 +78,7 @@ class Replica:
 
 async def test_files_outlast_crashes_and_health_restarts_but_not_updates(swarm, tmp_path):
     app = Replica(swarm, tmp_path, "rails")
-    locks = "mkdir -p /tmp /app/tmp/pids; mkdir /tmp/.X11-unix; set -C; echo 1 >/tmp/.X0-lock"
+    locks = "mkdir -p /tmp /app/tmp/pids; set -C; echo 1 >/tmp/.X0-lock"
     locks += "; echo 1 >/app/tmp/pids/server.pid"
     await app.deploy(locks, volumes=["/scratch"], **{"x-swarmpy": {"volume_affinity": "none"}})
     app.run("mkdir /app/uploads; echo photo >/app/uploads/a; echo row >/scratch/b; rm /bin/vi")
@@ -92,14 +92,61 @@ async def test_files_outlast_crashes_and_health_restarts_but_not_updates(swarm, 
     assert app.run(files) == written
 
     await swarm.manager.cli("service", "restart", app.name)
+    assert (await app.next_task()).node_id == app.task.node_id
+    assert app.run(files) == written
+    await swarm.manager.cli("service", "update", "--force", app.name)
     await app.next_task()
     app.run("test ! -e /app/uploads; test ! -e /scratch/b")
     assert await app.rescues() == []
 
 
+async def test_a_restart_keeps_what_was_just_written_and_overlaps_without_data(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "photos")
+    await app.deploy("echo start >>/starts", deploy={"update_config": {"monitor": "1ms", "order": "start-first"}})
+    await swarm.manager.cli("service", "restart", app.name)
+    await app.next_task()
+    assert app.run("cat /starts") == "start\nstart\n"
+    app.run("mkdir -p /app/uploads; echo photo >/app/uploads/a")
+    await swarm.manager.cli("service", "restart", app.name)
+    await app.next_task()
+    assert app.run("cat /app/uploads/a") == "photo\n"
+    assert [issue for issue in await swarm.client.cluster.issues() if issue.name == app.name] == []
+
+
+async def test_a_restart_succeeds_with_an_entrypoint_that_cannot_run_twice(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "setup")
+    await app.deploy("test ! -e /installed; touch /installed")
+    await swarm.manager.cli("service", "restart", app.name)
+    await app.next_task()
+
+
+async def test_a_lock_in_tmp_is_set_aside_but_uploads_stay(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "desktop")
+    await app.deploy("mkdir -p /tmp; mkdir /tmp/lock; echo 1 >/tmp/lock/owner")
+    app.run("echo photo >/upload")
+    await app.crash()
+    assert app.run("cat /upload") == "photo\n"
+    (volume,) = await app.rescues()
+    assert "-tmp.removed-until-" in volume
+
+
+async def test_a_start_that_hangs_on_its_old_files_recovers(swarm, tmp_path):
+    app = Replica(swarm, tmp_path, "hangs")
+    script = "if grep -q app /etc/passwd; then sleep 3600; fi; echo app:x:7:7::/:/bin/sh >>/etc/passwd"
+    await app.deploy(script, healthcheck={"disable": True}, ports=["80"])
+    os.kill(app.task.pid, signal.SIGKILL)
+
+    async def serves():
+        tasks = await swarm.tasks(app.name)
+        return any(task.id != app.task.id and task.is_endpoint and not task.closed_ports for task in tasks)
+
+    await until(serves, what="a new task listens", deadline_s=120)
+    assert len(await app.rescues()) == 1
+
+
 async def test_an_unhealthy_task_without_data_serves_until_a_successor_has_a_copy_of_its_files(swarm, tmp_path):
     app = Replica(swarm, tmp_path, "keys")
-    await app.deploy("echo start >>/starts; mkdir -p /tmp; mkdir /tmp/lock")
+    await app.deploy("echo start >>/starts")
 
     async def is_proven():
         return (await swarm.client.services.get(app.name)).service.was_proven
@@ -111,13 +158,16 @@ async def test_an_unhealthy_task_without_data_serves_until_a_successor_has_a_cop
     assert app.task.follows_unhealthy and app.task.kept_files is KeptFiles.FROM_STARTS
 
 
-async def test_a_replica_without_data_starts_fresh(swarm, tmp_path):
+async def test_a_replica_without_data_starts_fresh_only_if_it_must(swarm, tmp_path):
     once, logs = Replica(swarm, tmp_path, "once"), Replica(swarm, tmp_path, "logs")
     await once.deploy("test ! -e /installed; touch /installed")
     await logs.deploy("mkdir -p /app/logs /app/cache; echo start >>/app/logs/out; echo x >>/app/cache/y")
     await asyncio.gather(once.crash(), logs.crash())
     assert once.task.total_restarts > 1
-    assert logs.run("cat /app/logs/out") == "start\n"
+    (volume,) = await once.rescues()
+    assert ".removed-until-" in volume
+    assert not [issue for issue in await swarm.client.cluster.issues() if volume in issue.fix]
+    assert logs.run("cat /app/logs/out") == "start\nstart\n"
 
 
 async def test_uploads_outlast_failing_starts(swarm, tmp_path):
@@ -125,7 +175,7 @@ async def test_uploads_outlast_failing_starts(swarm, tmp_path):
     database.mkdir()
     (database / "up").touch()
     await app.deploy("test -e /database/up; date >/settings", volumes=[f"{database}:/database:ro"])
-    app.run("echo photo >/upload")
+    app.run("echo photo >/upload; mkdir /tmp/topics; echo event >/tmp/topics/0")
     (database / "up").unlink()
     os.kill(app.task.pid, signal.SIGKILL)
 
@@ -133,10 +183,10 @@ async def test_uploads_outlast_failing_starts(swarm, tmp_path):
         return any(task.restarts > 6 for task in await swarm.tasks(app.name))
 
     await until(has_kept_failing, what="the starts keep failing")
-    await app.issue_with("`swarmpy service restart shop_app` discards them")
+    await app.issue_with("`swarmpy service update --force shop_app` discards them")
     (database / "up").touch()
     await app.next_task()
-    assert app.run("cat /upload") == "photo\n"
+    assert app.run("cat /upload /tmp/topics/0") == "photo\nevent\n"
     assert app.task.kept_files is KeptFiles.DATA
 
 

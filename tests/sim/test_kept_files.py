@@ -18,6 +18,7 @@ from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.reboot import REBOOT_STUCK_S
 from swarmpy.model.spec.service_spec import ContainerSpec, Placement, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import Availability, FileFate, KeptFiles, ModeKind, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import MANAGER, simulated_cluster
 from tests.sim.production.model import ADMIN, Model, image
@@ -43,14 +44,23 @@ class FileWorker(Worker):
         if "state" in fields and self.files.get(process.id):
             fields["kept_files"] = KeptFiles.DATA
         if fields.get("state") is TaskState.RUNNING:
-            fields["pid"] = 1
+            fields |= {"pid": 1, "reason": ""}
         super()._set_status(process, **fields)
 
     def _start(self, process: Process, required) -> None:
         earlier = self.processes.get(self._assignments[process.id].continues)
+        if earlier is not None and not earlier.status.state.is_stopped and self.files.get(earlier.id):
+            self._set_status(process, state=TaskState.READY, reason=Reason.HELD_BY_OTHER_TASK.value)
+            return
         if earlier is not None and earlier.status.state.is_stopped:
             self.files[process.id] = self.files.pop(earlier.id, set())
         super()._start(process, required)
+
+    def tick(self) -> None:
+        super().tick()
+        for process in list(self.processes.values()):
+            if process.status.state is TaskState.READY and process.status.reason == Reason.HELD_BY_OTHER_TASK:
+                self._follow(process, self._assignments[process.id])
 
     def _follow(self, process: Process, task: pb.AssignedTask) -> None:
         super()._follow(process, task)
@@ -117,6 +127,15 @@ class Replica:
         await self.deploy(image(next(self.numbers)))
         self.expected.clear()
 
+    async def restart(self) -> None:
+        await self.cluster.call(ADMIN, "RestartService", ref=APP)
+
+    async def force_update(self) -> None:
+        old = self.cluster.service(APP)
+        spec = to_proto(replace(old.spec, task=replace(old.spec.task, force_update=old.spec.task.force_update + 1)))
+        await self.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
+        self.expected.clear()
+
     async def lose_node(self) -> bool:
         node = self.node
         if node.name != MANAGER:
@@ -150,7 +169,7 @@ class Replica:
     async def step(self) -> None:
         """Run a random operation. Those that return True may move the replica."""
         operations = (self.crash, self.crash_during_election, self.fail_starts, self.update, self.lose_node, self.drain)
-        operations += (self.reboot, self.crash_while_paused)
+        operations += (self.reboot, self.crash_while_paused, self.restart, self.restart, self.force_update)
         await self.check(self.rng.choice((*operations, *[self.write] * 5)))
 
     async def check(self, operation) -> None:

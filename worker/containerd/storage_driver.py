@@ -11,8 +11,8 @@ from swarmpy.errors import precondition
 from swarmpy.util.files import write_atomic
 from swarmpy.worker.containerd.client import ContainerdConnection
 
-PREFERRED_DRIVERS: Final = ("overlayfs", "btrfs", "zfs", "native")
-"""In order of preference. Others, such as devmapper, need manual setup and are only used if requested."""
+PREFERRED_DRIVERS: Final = ("overlayfs", "native")
+"""In order of preference. The others are used only if requested, since a restart loses a container's files on them."""
 
 
 async def choose_driver(client: ContainerdConnection, state_dir: Path, requested: str) -> str:

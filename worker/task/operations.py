@@ -271,6 +271,8 @@ class TaskOperations:
             if tracked.is_withdrawn:
                 return
         tracked.assignment = self.resources.allocate(tracked.assignment)
+        if earlier := self._files.restarted_by(tracked):
+            await self.report_kept_files(earlier)
         wanted, assignment = self._files.for_preparation(tracked), tracked.assignment
         tracked.preparation = scope = asyncio.timeout(None)
         try:
@@ -342,6 +344,9 @@ class TaskOperations:
             await retry(attempt, self._clock, delay_s=RETRY_TIMEOUT_S / _NAMING_ATTEMPTS, attempts=_NAMING_ATTEMPTS)
 
     async def _start(self, tracked: TrackedTask) -> None:
+        if tracked.status.state is TaskState.READY and (earlier := self._files.restarted_by(tracked)):
+            await self.report_kept_files(earlier)
+            await self._files.check_overlap(earlier)
         self._enter(tracked, TaskState.STARTING, "starting")
         executor = self.required_executor(tracked)
         if tracked.restart.phase is RestartPhase.RESETTING:
@@ -609,7 +614,7 @@ class TaskOperations:
         elif tracked.unsaved and not tracked.removed:
             self._journal.save(tracked.to_record())
             tracked.unsaved = False
-        executor, task = self.executor(tracked), await self._files.for_release(tracked)
+        executor, task = self.executor(tracked), self._files.for_release(tracked)
         if executor is not None:
             has_ports = tracked.has_ports and not tracked.released  # a task that held its files is released twice
             await executor.release(task, tracked.status.host_ports if has_ports else ())

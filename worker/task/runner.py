@@ -375,6 +375,8 @@ class TaskRunner:
     def _watch(self, tracked: TrackedTask) -> None:
         self.health_monitor.watch(tracked)
         self._record_start_end(tracked, None)
+        if self._group is not None and tracked.status.kept_files:
+            self._group.create_task(self._stop_if_hung(tracked))
         if tracked.restart.is_in_progress and tracked.status.state is TaskState.RUNNING:
             self._operations.publish_running(tracked)
         if self._starts is not None and self._group is not None:
@@ -382,7 +384,17 @@ class TaskRunner:
 
     def _record_start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> None:
         if self._group is not None and (at := self._files.start_end(tracked, before)):
-            self._group.create_task(self._files.record_start_end(tracked.assignment, at, is_estimate=before is None))
+            self._group.create_task(
+                self._files.record_start_end(tracked.assignment, tracked.status, at, is_estimate=before is None)
+            )
+
+    async def _stop_if_hung(self, tracked: TrackedTask) -> None:
+        try:
+            if failure := await self._files.wait_for_hang(tracked):
+                self._operations.stop_as_unhealthy(tracked, failure)
+                self._poke(tracked)
+        except SwarmError as error:
+            _log.warning("task_files_not_searched", task=tracked.id, error=error.message)
 
     async def report_data(self, task_id: str) -> None:
         """Search a running task's container, and report it in the task's status if it has data."""
@@ -623,6 +635,7 @@ class TaskRunner:
             self._notify_released(tracked.id)
         elif operation is TaskOperationKind.RELEASE and tracked.holds_files:
             for heir in [other for other in self._tasks.values() if other.assignment.continues == tracked.id]:
+                heir.retry_at_s = 0.0
                 self._poke(heir)
         elif operation is TaskOperationKind.REMOVE:
             self._tasks.pop(tracked.id, None)

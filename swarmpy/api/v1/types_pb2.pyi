@@ -3642,6 +3642,7 @@ class ServiceVersion(_message.Message):
     CREATED_AT_FIELD_NUMBER: _builtins.int
     PULL_AUTH_FIELD_NUMBER: _builtins.int
     HAS_DEPLOYER_FIELD_NUMBER: _builtins.int
+    RESTARTS_FIELD_NUMBER: _builtins.int
     SENT_DIRECTORIES_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
@@ -3651,6 +3652,8 @@ class ServiceVersion(_message.Message):
     created_at: _builtins.float
     has_deployer: _builtins.bool
     """sent to workers only"""
+    restarts: _builtins.int
+    """the latest steps of force_update that keep containers' files"""
     @_builtins.property
     def task(self) -> Global___TaskSpec: ...
     @_builtins.property
@@ -3677,11 +3680,12 @@ class ServiceVersion(_message.Message):
         created_at: _builtins.float = ...,
         pull_auth: Global___RegistryAuth | None = ...,
         has_deployer: _builtins.bool = ...,
+        restarts: _builtins.int = ...,
         sent_directories: _abc.Iterable[Global___SentDirectory] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["pull_auth", b"pull_auth", "task", b"task"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "has_deployer", b"has_deployer", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "sent_directories", b"sent_directories", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["created_at", b"created_at", "has_deployer", b"has_deployer", "id", b"id", "labels", b"labels", "name", b"name", "number", b"number", "ports", b"ports", "pull_auth", b"pull_auth", "restarts", b"restarts", "sent_directories", b"sent_directories", "service_id", b"service_id", "task", b"task", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

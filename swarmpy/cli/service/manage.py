@@ -56,7 +56,9 @@ def rollback(session: Session, ref: str, detach: bool, quiet: bool, to: int | No
 def restart(session: Session, ref: str, detach: bool, quiet: bool) -> None:
     """Replace all tasks of a service.
 
-    This is an update that changes nothing, so the service's update policy, canary and before-update command apply.
+    This is an update that changes nothing, so the service's update policy, canary and before-update command apply. Each
+    container keeps its own files, and stops before its replacement starts if they include data. For fresh files, use
+    `service update --force`.
     """
 
     async def call(client: Client) -> ServiceWriteResult:

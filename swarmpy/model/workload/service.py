@@ -429,6 +429,7 @@ class ServiceVersion(Model, frozen=True):
     created_at: float = 0.0
     pull_auth: RegistryAuth | None = None
     has_deployer: bool = False
+    restarts: int = 0  # the latest steps of `task.force_update` that `service restart` made, which keep files
     sent_directories: tuple[SentDirectory, ...] = ()
 
 

@@ -24,7 +24,7 @@ from swarmpy.model.storage.engines import (
     is_disposable_file,
     is_in_disposable,
 )
-from swarmpy.model.storage.written_files import FileKind, classify
+from swarmpy.model.storage.written_files import FileKind, classify, is_in_cache
 from swarmpy.worker.machine.access_times import open_keeping_atime
 
 MAX_DEPTH: Final = 64
@@ -45,8 +45,8 @@ class SearchRoot(NamedTuple):
             only databases count.
         is_for_data: the root is an anonymous volume in which every written file counts as data too.
         is_exhaustive: every file counts, even an empty one, a link or a log.
-        mount_points: set for a container's own files, where empty files, links and deletions count too. It has the
-            names of the empty files that the runtime creates.
+        mount_points: set for a container's own files, where every change is found. It has the names of the empty
+            files and directories that the runtime creates.
         changed_since_ns: a file whose inode has changed since this time was written, whatever its modification time.
     """
 
@@ -74,20 +74,25 @@ class SearchRoot(NamedTuple):
 class DataFile(NamedTuple):
     """A file or directory with data that a task has written.
 
-    `path` is the path inside the container, and ends with `/` for a directory. `changed_ns` and `is_deletion` are
-    set only for a container's own files that are no database.
+    `path` is the path inside the container, and ends with `/` for a directory. The fields from `kind` on are
+    set only for a container's own files that are no database. A deletion or an empty directory has no content.
     """
 
     root: SearchRoot
     path: str
     is_database: bool
+    kind: FileKind = FileKind.OTHER
     changed_ns: int = 0
-    is_deletion: bool = False
+    has_content: bool = True
+
+    @property
+    def is_data(self) -> bool:
+        return self.has_content and self.kind in (FileKind.OTHER, FileKind.DATABASE)
 
 
 def find_data(roots: Iterable[SearchRoot], max_entries: int | None = None) -> Iterator[DataFile]:
     """Yield the data files among the first `max_entries` directory entries, possibly with repeats. Raises OSError."""
-    return (found for found in itertools.islice(search_entries(roots), max_entries) if found and not found.is_deletion)
+    return (found for found in itertools.islice(search_entries(roots), max_entries) if found and found.is_data)
 
 
 def search_entries(roots: Iterable[SearchRoot]) -> Iterator[DataFile | None]:
@@ -102,7 +107,7 @@ def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
         is_data = root.is_written(root.source.stat()) and not is_disposable_file(posixpath.basename(root.target))
         if root.is_exhaustive or (is_data and not is_in_disposable(directory)):
             yield DataFile(root, root.target, root.target.endswith(DATABASE_SUFFIXES))
-    elif root.is_exhaustive or not is_in_disposable(directory):
+    elif root.is_exhaustive or root.mount_points is not None or not is_in_disposable(directory):
         yield from _search_directory(root, None, str(root.source), directory)
 
 
@@ -125,7 +130,9 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
             if entry.is_dir(follow_symlinks=False):
                 yield None
                 below = f"{directory}{entry.name}/"
-                if (root.is_exhaustive or not is_disposable_directory(below)) and is_within_limits(below):
+                if root.mount_points is not None and is_within_limits(below):
+                    yield from _search_own_directory(root, descriptor, entry.name, below)
+                elif (root.is_exhaustive or not is_disposable_directory(below)) and is_within_limits(below):
                     yield from _search_directory(root, descriptor, entry.name, below)
                 continue
             try:
@@ -135,17 +142,32 @@ def _search_directory(root: SearchRoot, parent: int | None, name: str, directory
             yield found
 
 
+def _search_own_directory(root: SearchRoot, parent: int, name: str, directory: str) -> Iterator[DataFile | None]:
+    """Search a directory of a container's own files. A changed cache counts as one entry, however large it is."""
+    entries, is_cache, is_empty = _search_directory(root, parent, name, directory), is_in_cache(directory), True
+    for found in entries:
+        is_empty = False
+        if not is_cache:
+            yield found
+        elif found and found.has_content:
+            yield DataFile(root, directory, False, FileKind.DISPOSABLE)
+            return
+    if is_empty and root.since_ns == 0 and name not in (root.mount_points or ()):  # a new directory in an overlay
+        yield DataFile(root, directory, False, FileKind.DISPOSABLE, has_content=False)
+
+
 def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory: str) -> DataFile | None:
     name, info = entry.name, entry.stat(follow_symlinks=False)
-    if root.is_written(info) and (database := _find_database(root, parent, name, info, directory)):
+    may_be_database = root.is_written(info) and (root.mount_points is None or not is_in_cache(directory))
+    if may_be_database and (database := _find_database(root, parent, name, info, directory)):
         return database
     if root.mount_points is not None:
         is_mount_point = name in root.mount_points and not info.st_size
         kind = classify(directory + name, info.st_mode, info.st_size)
-        if is_mount_point or not root.is_changed(info) or kind in (FileKind.RUNTIME, FileKind.DISPOSABLE):
+        if is_mount_point or not root.is_changed(info) or kind is FileKind.RUNTIME:
             return None
         # An overlay marks a deleted file of the image with a character device.
-        return DataFile(root, directory + name, False, info.st_ctime_ns, is_deletion=stat.S_ISCHR(info.st_mode))
+        return DataFile(root, directory + name, False, kind, info.st_ctime_ns, not stat.S_ISCHR(info.st_mode))
     is_data = (root.is_sent or root.is_for_data) and root.is_written(info) and not is_disposable_file(name)
     return DataFile(root, directory + name, is_database=False) if is_data or root.is_exhaustive else None
 

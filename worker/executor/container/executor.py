@@ -511,13 +511,11 @@ class ContainerExecutor:
             await self._aborted_starts.ensure_rolled_back(assignment.id)
             await self._sent.detach(assignment, will_return=assignment.id not in self._signalled)
             await self._image_volumes.carry_over(assignment, self._files(assignment.id))
-            is_kept = await self._unsaved.rescue(assignment)
+            await self._unsaved.rescue(assignment)
         if writable_archives(assignment.version.task.container):
             await run_tree_operation(self._files(assignment.id).sent.delete)
         await self._image_volumes.rename_for_stopped_task(assignment)
-        await self._relief.after_release(
-            assignment, was_stopped=assignment.id in self._signalled, may_empty=not is_kept
-        )
+        await self._relief.after_release(assignment, was_stopped=assignment.id in self._signalled)
         self._release_ports(assignment, host_ports)
         self._forget(assignment.id)
 

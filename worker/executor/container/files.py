@@ -50,7 +50,12 @@ class FileHistory(Model, frozen=True):
         began_ns, ended_ns: the task's latest start.
         failed_starts: how many tasks in a row had failed to start with these files before this task.
         has_failed: this task has failed to start too.
-        is_cleared: the stopped task's temporary files, PID files and sockets were deleted.
+        is_cleared: the stopped task's PID files, sockets and `/run` were deleted.
+        has_worked: an earlier start with these files has succeeded.
+        listen_s: how long the last start that listened on a port took to do so; 0 if there was none.
+        has_listened: that start is this task's.
+        uses_tmp: an earlier task has written to `/tmp` after its start.
+        resets_tmp: `/tmp` is set aside before the next start.
         predates_rules: the first task started before the cluster kept containers' files.
     """
 
@@ -64,6 +69,11 @@ class FileHistory(Model, frozen=True):
     has_failed: bool = False
     is_cleared: bool = False
     predates_rules: bool = False
+    has_worked: bool = False
+    listen_s: float = 0.0
+    has_listened: bool = False
+    uses_tmp: bool = False
+    resets_tmp: bool = False
 
     @property
     def start(self) -> StartPeriod:

@@ -7,6 +7,8 @@ steps prevent that:
     the leader stops the old task       although its successor is not ready
     the old task is released            its layer is emptied; if the data is in a volume, reserved disk space is freed
     the new task starts
+
+Only a task that an update replaces, or that is removed, loses its files. A crash never empties a container.
 """
 
 from __future__ import annotations
@@ -22,14 +24,14 @@ import structlog
 
 from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import FileFate, TaskState
 from swarmpy.reasons import Reason
-from swarmpy.util.trees import ignore_error, remove_contents
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.protocols import ImageProvider
 from swarmpy.worker.executor.directories import TaskDirectories
+from swarmpy.worker.volume.user_files import OWNER_REMOVED, RemovalReason, remove_user_files
 
 LARGE_BYTES: Final = 32 << 20
 LARGE_FILES: Final = 1000
@@ -80,46 +82,44 @@ class FullDiskRelief:
         reason = Reason.DISK_HELD_BY_SERVICE if await run_tree_operation(_is_large, paths) else Reason.NONE
         return SwarmError(Code.RESOURCE_EXHAUSTED, error.message, retryable=True, reason=reason)
 
-    async def must_empty(self, task: Assignment) -> bool:
-        """Return whether `after_release` would empty a stopped task's layer."""
-        return await self._lacks_space(task) and await run_tree_operation(_is_large, await self.layer(task.id))
-
-    async def _lacks_space(self, task: Assignment) -> bool:
+    def _lacks_space(self, task: Assignment) -> bool:
         # A task whose service lacked disk space for a new task is emptied even if the disk is no longer full. The first
         # replica that stopped may have freed only a little.
-        return not task.local and (task.id in self._in_the_way or await self.is_disk_full())
+        return not task.local and (task.id in self._in_the_way or self._reserve.is_disk_full())
 
-    async def after_release(self, task: Assignment, *, was_stopped: bool, may_empty: bool = True) -> None:
-        """If the disk is full, empty the writable layer of a service task that has ended.
+    def reason_to_empty(self, task: Assignment) -> RemovalReason:
+        is_replaced = task.file_fate in (FileFate.NONE, FileFate.DISCARD)
+        return RemovalReason("the disk is full, and no task gets them", lambda: is_replaced and self._lacks_space(task))
+
+    async def after_release(self, task: Assignment, *, was_stopped: bool) -> None:
+        """If the disk is full, empty the writable layer of a service task that was replaced or removed.
 
         Normally the layer is kept for the task history.
 
         Args:
             was_stopped: the task did not exit by itself. Only then is part of the disk reserve freed, so that a crash
                 loop cannot use it up.
-            may_empty: false if the layer's databases were not rescued, because the next task gets them.
         """
-        if not await self._lacks_space(task):
+        if not await asyncio.to_thread(self._lacks_space, task):
             return
-        if may_empty and await run_tree_operation(_is_large, await self.layer(task.id)):
-            await self._empty_layer(task.id)
+        if await run_tree_operation(_is_large, await self.layer(task.id)):
+            await self._empty_layer(task.id, self.reason_to_empty(task))
         self._in_the_way.discard(task.id)
         if was_stopped and task.desired_state >= TaskState.SHUTDOWN:
             await asyncio.to_thread(self._reserve.release, 1 / 4)
 
     async def unblock_removal(self, task_id: str) -> None:
         """Free the space that containerd needs to record the removal of a container."""
-        await self._empty_layer(task_id)
+        await self._empty_layer(task_id, OWNER_REMOVED)
         await self.lend_space()
 
     async def lend_space(self) -> None:
         """Free a small part of the disk space held in reserve, enough to write a few metadata records."""
         await asyncio.to_thread(self._reserve.release, 1 / 16)
 
-    async def _empty_layer(self, task_id: str) -> None:
-        for directory in await self.layer(task_id):
+    async def _empty_layer(self, task_id: str, reason: RemovalReason) -> None:
+        if await run_tree_operation(remove_user_files, reason, await self.layer(task_id), lambda _: True):
             _log.warning("layer_emptied_on_full_disk", task=task_id)
-            await run_tree_operation(remove_contents, directory, ignore_error)
 
     async def layer(self, task_id: str) -> list[Path]:
         """Return the host directories of a container's writable layer; none with a block-device storage driver."""

@@ -1,8 +1,11 @@
 """Passes a container's own files, which are its writable layer and anonymous volumes, to the replica's next task.
 
     task A exits       a search finds whether it has files to keep     its final status says so
-    A is released      its temporary files, PID files and sockets go   the rest waits, as the leader asks
+    A is released      its PID files, sockets and `/run` go            the rest waits, as the leader asks
     task B starts      A's directories are renamed to B's              this takes no longer for a gigabyte
+
+If starts keep failing or one hangs, the files that may be the cause are set aside: all of them if none is data, and
+otherwise `/tmp`. Nothing is set aside once a task has written to `/tmp` after its start, as a broker does.
 
 `manager/policy/kept_files.py` has the leader's part, and `unsaved_files.py` rescues the files that no task takes.
 """
@@ -16,7 +19,8 @@ import math
 import os
 import posixpath
 import stat
-from collections.abc import Collection
+from collections.abc import Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
 from weakref import WeakValueDictionary
@@ -26,23 +30,29 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import FileFate, KeptFiles
-from swarmpy.model.storage.written_files import MAX_FAILED_STARTS, RUNTIME_DIRECTORIES, is_process_file
+from swarmpy.model.storage.written_files import MAX_FAILED_STARTS, RUNTIME_DIRECTORIES, TMP, FileKind, is_process_file
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock
-from swarmpy.util.trees import is_empty_directory, remove_contents, remove_tree
+from swarmpy.util.trees import is_empty_directory, remove_contents
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.data_search import SearchRoot, is_within_limits, search_entries
+from swarmpy.worker.executor.container.data_search import SearchRoot, search_entries
 from swarmpy.worker.executor.container.files import ContainerFiles, FileHistory
 from swarmpy.worker.executor.container.protocols import ImageProvider
 from swarmpy.worker.executor.container.tree_copy import copy_into
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.store import VolumeStore, anonymous_name
+from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
 MAX_ENTRIES: Final = 100_000
 """A container with more files than this is assumed to have data."""
 SEARCH_TIMEOUT_S: Final = 10.0
+HANG_FACTOR: Final = 5
+"""A start hangs if it has not listened on a port after this many times as long as the last one took."""
+MIN_HANG_S: Final = 30.0
+MAX_LISTEN_S: Final = 120.0
+"""A program that takes longer to listen may do so only on demand, so its next start has no deadline."""
 _log: Final = structlog.get_logger()
 
 
@@ -52,6 +62,7 @@ class ContainerFileManager:
     def __init__(self, volumes: VolumeStore, images: ImageProvider, directories: TaskDirectories, clock: Clock) -> None:
         self._volumes, self._images, self._directories, self._clock = volumes, images, directories, clock
         self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._unsaved: dict[str, FileHistory] = {}  # the histories that a full disk has refused
 
     def _files(self, task_id: str) -> ContainerFiles:
         return ContainerFiles(self._directories.task_dir(task_id))
@@ -72,24 +83,25 @@ class ContainerFileManager:
 
     async def _history(self, task: Assignment) -> FileHistory:
         """Return a task's record. A task without one has not started, or was started by an earlier release."""
-        if (history := await asyncio.to_thread(self._files(task.id).history)) is not None:
+        if history := self._unsaved.get(task.id) or await asyncio.to_thread(self._files(task.id).history):
             return history
-        return await self._new_history(task, predates_rules=True)
+        return replace(await self._new_history(task), predates_rules=True, uses_tmp=True)
 
-    async def _new_history(self, task: Assignment, *, predates_rules: bool) -> FileHistory:
+    async def _new_history(self, task: Assignment) -> FileHistory:
         root, prepared_at = await self._root(task.id), await asyncio.to_thread(self._files(task.id).prepared_at)
         return FileHistory(
             layer=str(root.writable_directory) if root else "",
             is_overlay=root is not None and root.type == "overlay",
             created_ns=math.floor(prepared_at) * 10**9,
             began_ns=int(prepared_at * 1e9),
-            predates_rules=predates_rules,
         )
 
     async def _save(self, task: Assignment, history: FileHistory) -> None:
         try:
             await run_disk_write(self._files(task.id).save_history, history)
+            self._unsaved.pop(task.id, None)
         except SwarmError as error:  # the task must run even on a full disk
+            self._unsaved[task.id] = history
             _log.warning("task_start_not_recorded", task=task.id, error=error.message)
 
     async def before_start(self, task: Assignment, predecessor: Assignment | None, *, copies: bool = False) -> None:
@@ -102,25 +114,30 @@ class ContainerFileManager:
             SwarmError: UNAVAILABLE; the files are still the predecessor's.
         """
         now_ns = int(self._clock.now() * 1e9)
-        if (history := await asyncio.to_thread(self._files(task.id).history)) is None:
-            history = await self._new_history(task, predates_rules=task.file_fate is not FileFate.KEEP)
-            history = replace(history, first_start_ns=now_ns)
+        if not (history := self._unsaved.get(task.id) or await asyncio.to_thread(self._files(task.id).history)):
+            history = replace(await self._new_history(task), first_start_ns=now_ns)
             if predecessor is not None:
                 history = await self._take_over(predecessor, task, history, copies=copies)
-        await self._save(task, replace(history, began_ns=now_ns, ended_ns=None, has_failed=False, is_cleared=False))
+        history = replace(history, has_failed=False, has_listened=False, is_cleared=False, resets_tmp=False)
+        await self._save(task, replace(history, began_ns=now_ns, ended_ns=None))
 
     async def _take_over(self, old: Assignment, new: Assignment, history: FileHistory, *, copies: bool) -> FileHistory:
         """Give a task its predecessor's files, and return its history with theirs."""
-        if not copies:
-            await self.clear(old)
-        earlier = await self._history(old)
+        earlier = await (self._history(old) if copies else self.clear(old))
         history = replace(
             history,
             created_ns=earlier.created_ns,
             first_start_ns=earlier.first_start_ns,
             predates_rules=earlier.predates_rules,
-            failed_starts=earlier.failed_starts + 1 if earlier.has_failed else 0,
+            uses_tmp=earlier.uses_tmp,
         )
+        if not earlier.resets_tmp:
+            history = replace(
+                history,
+                failed_starts=earlier.failed_starts + 1 if earlier.has_failed else 0,
+                has_worked=earlier.has_worked or not earlier.has_failed,
+                listen_s=earlier.listen_s,
+            )
         await run_to_completion(run_tree_operation(self._pass_on, old, earlier, new, history, copies=copies))
         if copies:
             await run_to_completion(run_tree_operation(self._clear_roots, new, history))
@@ -155,18 +172,47 @@ class ContainerFileManager:
                 found |= {} if volume.shared else {mount["destination"]: source}
         return found
 
-    async def record_start_end(self, task: Assignment, at: float, *, is_estimate: bool = False) -> None:
+    async def record_start_end(
+        self, task: Assignment, at: float, *, is_estimate: bool = False, listens: bool = False
+    ) -> None:
         """Record that a task's start ends at the Unix time `at`, unless it has ended before.
 
         An estimate counts only if nothing is recorded.
         """
         try:
             async with self._lock(task):
-                history = await self._history(task)
+                history = before = await self._history(task)
                 if history.ended_ns is None or (at * 1e9 < history.ended_ns and not is_estimate):
-                    await self._save(task, replace(history, ended_ns=int(at * 1e9)))
+                    history = replace(history, ended_ns=int(at * 1e9))
+                if listens and not history.has_listened:
+                    listen_s = history.listen_s if is_estimate else max(1.0, at - history.began_ns / 1e9)
+                    history = replace(history, has_listened=True, listen_s=listen_s)
+                if history != before:
+                    await self._save(task, history)
         except SwarmError as error:
             _log.warning("task_start_not_recorded", task=task.id, error=error.message)
+
+    async def start_timeout_s(self, task: Assignment) -> float:
+        """Return the time after which a task's start hangs; 0 if no task with its files has listened on a port."""
+        listen_s = (await self._history(task)).listen_s
+        return max(HANG_FACTOR * listen_s, MIN_HANG_S) if 0 < listen_s <= MAX_LISTEN_S else 0.0
+
+    async def give_up_start(self, task: Assignment, known: KeptFiles) -> bool:
+        """Return whether a task has not listened yet, and has files to set aside. If so, count its starts as failed."""
+        async with self._lock(task):
+            history = await self._history(task)
+            if history.has_listened or not await self._find_suspects(task, history, known):
+                return False
+            await self._save(task, replace(history, has_failed=True, failed_starts=MAX_FAILED_STARTS, listen_s=0.0))
+            return True
+
+    async def _find_suspects(self, task: Assignment, history: FileHistory, known: KeptFiles) -> str:
+        """Return the directory that is safe to set aside for a start that fails; empty if there is none."""
+        if (in_tmp := await self._search(task, history, TMP)) is KeptFiles.DATA:
+            return ""
+        if known is not KeptFiles.DATA and await self._search(task, history) is not KeptFiles.DATA:
+            return "/"
+        return TMP if in_tmp else ""
 
     async def search(self, task: Assignment, known: KeptFiles) -> KeptFiles:
         """Return what a task's container holds, given what it held earlier. Raises SwarmError."""
@@ -174,18 +220,26 @@ class ContainerFileManager:
             return known
         async with self._lock(task):
             history = await self._history(task)
+        return max(known, await self._search(task, history))
+
+    async def uses_tmp(self, task: Assignment) -> bool:
+        """Return whether a task with these files has written to `/tmp` after its start. Raises SwarmError."""
+        return await self._search(task, await self._history(task), TMP) is KeptFiles.DATA
+
+    async def _search(self, task: Assignment, history: FileHistory, directory: str = "/") -> KeptFiles:
+        def search() -> KeptFiles:
+            ignored = (FileKind.DISPOSABLE,) if directory == TMP else (FileKind.DISPOSABLE, FileKind.TEMPORARY)
+            kept, entries = KeptFiles.NONE, search_entries(_below(self._list_roots(task, history), directory))
+            for found in filter(None, itertools.islice(entries, MAX_ENTRIES)):
+                if found.is_database or (found.kind not in ignored and history.start.precedes(found.changed_ns)):
+                    return KeptFiles.DATA
+                kept = KeptFiles.FROM_STARTS
+            return KeptFiles.DATA if any(True for _ in entries) else kept
+
         try:
-            return max(known, await run_tree_operation(self._search, task, history))
+            return KeptFiles.DATA if directory == TMP and history.uses_tmp else await run_tree_operation(search)
         except OSError as error:
             raise SwarmError(Code.UNAVAILABLE, f"cannot search the files of task {task.id}: {error}") from error
-
-    def _search(self, task: Assignment, history: FileHistory) -> KeptFiles:
-        kept, entries = KeptFiles.NONE, search_entries(self._list_roots(task, history))
-        for found in filter(None, itertools.islice(entries, MAX_ENTRIES)):
-            if found.is_database or history.start.precedes(found.changed_ns):
-                return KeptFiles.DATA
-            kept = KeptFiles.FROM_STARTS
-        return KeptFiles.DATA if any(True for _ in entries) else kept
 
     async def after_exit(
         self, task: Assignment, known: KeptFiles, *, is_lost: bool, has_failed_start: bool
@@ -204,24 +258,24 @@ class ContainerFileManager:
                     return KeptFiles.NONE
                 kept = await self.search(task, known)
                 has_failed = not is_lost and (has_failed_start or history.ended_ns is None)
-                if kept is not KeptFiles.FROM_STARTS or not has_failed:
+                if not kept or not (has_failed or history.has_failed):
                     return kept
-                await self._save(task, replace(history, has_failed=True))
+                is_due = history.failed_starts + 1 >= _max_failed_starts(task)
+                suspects = await self._find_suspects(task, history, kept) if is_due else ""
+                await self._save(task, replace(history, has_failed=True, resets_tmp=suspects == TMP))
         except (SwarmError, TimeoutError) as error:
             _log.warning("task_files_not_searched", task=task.id, error=str(error) or "the search takes too long")
             return KeptFiles.DATA
-        return KeptFiles.NONE if history.failed_starts + 1 >= _max_failed_starts(task) else kept
+        return KeptFiles.NONE if suspects == "/" else kept
 
-    async def predates_rules(self, task: Assignment) -> bool:
-        """Return whether a task's files began before the cluster's upgrade, so that an update must rescue them."""
-        return (await self._history(task)).predates_rules
-
-    async def roots(self, task: Assignment) -> list[SearchRoot]:
-        """Return the places in which every file that a task has written is the replica's own."""
-        return await run_tree_operation(self._list_roots, task, await self._history(task))
+    async def roots(self, task: Assignment, directory: str = "/") -> list[SearchRoot]:
+        """Return the places below `directory` in which every file that a task has written is the replica's own."""
+        history = await self._history(task)
+        return await run_tree_operation(lambda: list(_below(self._list_roots(task, history), directory)))
 
     def _list_roots(self, task: Assignment, history: FileHistory) -> list[SearchRoot]:
-        names = frozenset(posixpath.basename(path) for path in self._mount_points(task))
+        mounts = (self._files(task.id).spec() or {}).get("mounts", ())
+        names = frozenset(posixpath.basename(mount["destination"]) for mount in mounts)
         root = SearchRoot(
             Path(history.layer), "/", history.created_ns, changed_since_ns=history.first_start_ns, mount_points=names
         )
@@ -229,24 +283,21 @@ class ContainerFileManager:
         # An overlay's layer has nothing but changes. With other drivers, the directory also has the image's files.
         return [*roots, *([root._replace(since_ns=0) if history.is_overlay else root] if history.layer else [])]
 
-    def _mount_points(self, task: Assignment) -> list[str]:
-        return [mount["destination"] for mount in (self._files(task.id).spec() or {}).get("mounts", ())]
-
-    async def clear(self, task: Assignment) -> None:
-        """Delete what a stopped task has created in `/tmp` and `/run`, and its PID files and sockets."""
-        if (history := await self._history(task)).is_cleared:
-            return
-        await run_to_completion(run_tree_operation(self._clear_roots, task, history))
-        await self._save(task, replace(history, is_cleared=True))
+    async def clear(self, task: Assignment) -> FileHistory:
+        """Delete a stopped task's PID files and sockets, and what it has created in `/run`. Return its history."""
+        if not (history := await self._history(task)).is_cleared:
+            await run_to_completion(run_tree_operation(self._clear_roots, task, history))
+            history = replace(history, is_cleared=True, uses_tmp=await self.uses_tmp(task))
+            await self._save(task, history)
+        return history
 
     def _clear_roots(self, task: Assignment, history: FileHistory) -> None:
-        mount_points = self._mount_points(task)
-        for root in self._list_roots(task, history):
-            is_layer = history.is_overlay and root.target == "/"
-            try:
-                _clear(root, None, str(root.source), root.target, mount_points if is_layer else None)
-            except OSError as error:  # the program may start all the same
-                _log.warning("task_files_not_cleared", task=task.id, error=str(error))
+        reason = RemovalReason("they belong to a process that has exited", self._files(task.id).root.exists)
+        roots = self._list_roots(task, history)
+        for root in roots:
+            remove_user_files(reason, [root.source], partial(_is_process_file, root))
+        for directory in RUNTIME_DIRECTORIES:
+            remove_written(reason, _below(roots, directory))
 
 
 def _max_failed_starts(task: Assignment) -> int:
@@ -274,35 +325,31 @@ def _copy_directory(source: Path, target: Path) -> None:
         os.close(descriptor)
 
 
-def _clear(root: SearchRoot, parent: int | None, name: str, path: str, mount_points: Collection[str] | None) -> None:
-    """Delete the runtime files below a directory of a stopped container, without following a link.
-
-    Args:
-        mount_points: the container's mount points if `root` is an overlay's layer. Only then do directories go too,
-            since those of the image reappear.
-    """
-    directory = f"{path.rstrip('/')}/"
-    is_temporary = directory.startswith(RUNTIME_DIRECTORIES)
-    with contextlib.ExitStack() as stack:
-        descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
-        stack.callback(os.close, descriptor)
-        for entry in stack.enter_context(os.scandir(descriptor)):
-            below = directory + entry.name
-            if entry.is_dir(follow_symlinks=False):
-                if is_temporary and mount_points is not None and not _has_mount_point(below, mount_points):
-                    remove_tree(root.host_path(below))
-                elif is_within_limits(below):
-                    _clear(root, descriptor, entry.name, below, mount_points)
-            elif is_temporary or _may_be_process_file(entry):
-                info = entry.stat(follow_symlinks=False)
-                if root.is_changed(info) and (is_temporary or is_process_file(entry.name, info.st_mode, info.st_size)):
-                    os.unlink(entry.name, dir_fd=descriptor)
+def _below(roots: Iterable[SearchRoot], directory: str) -> Iterator[SearchRoot]:
+    """Yield the parts of `roots` that are in a directory of the container, unless a link leads to that."""
+    for root in roots:
+        if (target := f"{root.target.rstrip('/')}/").startswith(directory):
+            yield root
+        elif directory.startswith(target):
+            source = root.source.resolve() / directory.removeprefix(target)
+            if os.path.realpath(source) == str(source) and source.is_dir():
+                yield root._replace(source=source, target=directory.rstrip("/"))
 
 
-def _has_mount_point(directory: str, mount_points: Collection[str]) -> bool:
-    return any(f"{path}/".startswith(f"{directory}/") for path in mount_points)
+def remove_written(reason: RemovalReason, roots: Iterable[SearchRoot]) -> None:
+    """Delete what a stopped container has written. Directories go only from an overlay, where the image's reappear."""
+
+    def is_written(root: SearchRoot, entry: os.DirEntry[str]) -> bool:
+        if entry.is_dir(follow_symlinks=False):
+            return root.since_ns == 0 and entry.name not in (root.mount_points or ())
+        return root.is_changed(entry.stat(follow_symlinks=False))
+
+    for root in roots:
+        remove_user_files(reason, [root.source], partial(is_written, root))
 
 
-def _may_be_process_file(entry: os.DirEntry[str]) -> bool:
-    """Return False for most files without a system call."""
-    return not entry.is_file(follow_symlinks=False) or is_process_file(entry.name, stat.S_IFREG, 0)
+def _is_process_file(root: SearchRoot, entry: os.DirEntry[str]) -> bool:
+    if entry.is_file(follow_symlinks=False) and not is_process_file(entry.name, stat.S_IFREG, 0):
+        return False  # which spares most files a system call
+    info = entry.stat(follow_symlinks=False)
+    return root.is_changed(info) and is_process_file(entry.name, info.st_mode, info.st_size)

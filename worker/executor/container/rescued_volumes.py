@@ -110,14 +110,19 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
     Raises:
         OSError, SwarmError: the disk is full or failing.
     """
-    data_dir, base = volumes.data_dir(rescue.files.volume), rescue.files.directory
+    data_dir = volumes.data_dir(rescue.files.volume)
+    link_files(data_dir, rescue.files.directory, found)
+    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=_size_bytes(data_dir)))
+
+
+def link_files(data_dir: Path, base: str, found: Iterable[DataFile]) -> None:
+    """Put files into a volume's directory, which stands for the container's directory `base`."""
     for file in found:
         for path in with_journals(file):
             source, relative = file.root.host_path(path), Path(posixpath.relpath(path, base))
             if os.path.lexists(source) and _create_parents(data_dir, relative, source, file.root.source):
                 link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
-    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=_size_bytes(data_dir)))
 
 
 def _size_bytes(path: Path) -> int:

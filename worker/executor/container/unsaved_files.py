@@ -3,6 +3,7 @@
 the task runs        a search now and then finds /app/notes.db     the node reports it, and the leader warns the user
 it crashes           the replica's next task takes its files       see `kept_files.py`
 it is replaced       a full search                                 the file is linked into a new named volume
+it is left behind    its other files are set aside                 they expire, and are not reported
 it is removed        its layer and uploaded files are deleted      the volume stays, and is reported instead
 """
 
@@ -15,7 +16,8 @@ import math
 import os
 import time
 from collections import Counter, defaultdict
-from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -26,25 +28,27 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import FileFate, VolumeAffinity
+from swarmpy.model.states import FileFate, KeptFiles, VolumeAffinity
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.unsaved_files import MAX_REPORTED, UnsavedFiles, with_path
 from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.storage.written_files import TMP
 from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
-from swarmpy.util.trees import ignore_error, raise_error, walk
+from swarmpy.util.trees import raise_error, walk
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
-from swarmpy.worker.executor.container.data_search import SearchRoot, find_data, with_journals
+from swarmpy.worker.executor.container.data_search import DataFile, SearchRoot, find_data, search_entries, with_journals
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
-from swarmpy.worker.executor.container.kept_files import ContainerFileManager
+from swarmpy.worker.executor.container.kept_files import ContainerFileManager, remove_written
 from swarmpy.worker.executor.container.rescued_volumes import (
     Rescue,
     choose_expired,
     fill_volume,
+    link_files,
     read_rescues,
     save_rescue,
     with_digests,
@@ -52,6 +56,7 @@ from swarmpy.worker.executor.container.rescued_volumes import (
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.catalog import VolumeCatalog
 from swarmpy.worker.volume.store import Volume
+from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
 POLL_INTERVAL_S: Final = 5.0
 SEARCH_INTERVAL_S: Final = 60.0
@@ -60,6 +65,8 @@ MAX_CPU_SHARE: Final = 0.005
 """The share of one core that the searches of running tasks may use."""
 MAX_ENTRIES: Final = 100_000
 """The maximum number of files searched in a running task. A stopped task is searched in full before its deletion."""
+FAILED_START_FILES_S: Final = 3600.0
+"""How long files are set aside if only failed starts have written them. A crash loop would otherwise fill the disk."""
 _SETUP_COST_S: Final = 0.003  # estimated CPU time to query containerd for the layer and to list the volumes
 _log: Final = structlog.get_logger()
 
@@ -212,11 +219,16 @@ class UnsavedFileTracker:
         expired = choose_expired(await run_tree_operation(with_digests, self._catalog.local, self._rescues or ()))
         for rescue in expired:
             _log.warning("rescued_files_expired", volume=rescue.files.volume)
-            # A deployer can acknowledge a rescue, whereas a repeated one has a copy.
-            remove = self._catalog.discard if rescue.files.is_acknowledged else self._catalog.remove
-            await remove(rescue.files.volume, gives_up_data=False)
+            if rescue.files.is_acknowledged:  # which a deployer can do, so it is set aside first
+                await self._catalog.discard(rescue.files.volume, gives_up_data=False)
+            else:
+                reason = RemovalReason("a later rescue repeats it", partial(self._is_expired, rescue))
+                await self._catalog.remove(rescue.files.volume, gives_up_data=False, reason=reason)
         if expired:
             await self._refresh()
+
+    def _is_expired(self, rescue: Rescue) -> bool:
+        return rescue in choose_expired(read_rescues(self._catalog.local))
 
     async def _roots(self, task: Assignment) -> Sequence[SearchRoot]:
         return await run_tree_operation(self._list_roots, task, await self._relief.layer(task.id))
@@ -255,34 +267,54 @@ class UnsavedFileTracker:
         """
         return self._catalog.expecting_volume(task.version.labels.get(STACK_LABEL, ""))
 
-    async def rescue(self, task: Assignment) -> bool:
-        """Save the data that a stopped task wrote outside its named volumes in a new volume, unless already done.
-
-        Return True if the container's own files wait for the replica's next task instead. The rule for a full disk
-        comes first.
+    async def rescue(self, task: Assignment) -> None:
+        """Save what a stopped task wrote outside its named volumes, as its `file_fate` asks, unless already done.
 
         Raises:
             SwarmError: UNAVAILABLE; the task's files must stay until a retry succeeds.
         """
         files, fate = self._files(task), task.file_fate
         if not task.keeps_files or not files.root.exists() or files.searched_marker.exists():
-            return False
-        if fate in (FileFate.KEEP, FileFate.RESCUE) and await self._relief.must_empty(task):
-            fate = FileFate.DISCARD
-        roots = await self._roots(task)
-        sent = [root for root in roots if root.is_sent]
+            return
+        roots, history = await self._roots(task), await asyncio.to_thread(files.history)
+        sent, has_data = [root for root in roots if root.is_sent], task.kept_files is KeptFiles.DATA
         if fate is FileFate.KEEP:
             await self._save(task, sent, f"{task.id}-sent", is_displaced=False)
-            await self._own_files.clear(task)
-            return True
-        if fate is FileFate.RESCUE:
-            roots = [*sent, *await self._own_files.roots(task)]
-        await self._save(task, roots, task.id, is_displaced=fate is FileFate.RESCUE, may_delete_others=True)
+            if (await self._own_files.clear(task)).resets_tmp:
+                roots = await self._own_files.roots(task, TMP)
+                kept = await self._set_aside(task, roots, "tmp", with_data=True)
+                reason = RemovalReason("they are set aside", lambda: not kept or bool(self._catalog.local.find(kept)))
+                await run_to_completion(run_tree_operation(remove_written, reason, roots))
+            return
+        # A task can run through many upgrades. If it began under 0.8.0, its first update loses nothing either.
+        is_spared = fate is FileFate.DISCARD and has_data and (history is None or history.predates_rules)
+        if fate is FileFate.RESCUE or (is_spared and not await self._relief.is_disk_full()):
+            own = await self._own_files.roots(task)
+            await self._save(task, [*sent, *own] if has_data else sent, task.id, is_displaced=True)
+            if not is_spared:
+                await self._set_aside(task, own, "files", with_data=not has_data)
+        else:
+            await self._save(task, roots, task.id, is_displaced=False, may_delete_others=True)
         try:
             await run_tree_operation(files.searched_marker.touch)
         except OSError as error:  # without the marker, a restarted worker merely saves the files again
             _log.warning("task_search_not_recorded", task=task.id, error=error.strerror)
-        return False
+
+    async def _set_aside(self, task: Assignment, roots: Sequence[SearchRoot], tag: str, *, with_data: bool) -> str:
+        """Keep files in a removed volume, which raises no issue and expires. Return its name; empty without files."""
+        name, history = f"{helped_name(task.version.name)}_rescued-{task.id}-{tag}", self._files(task).history()
+        has_never_worked = history is not None and history.has_failed and not history.has_worked
+
+        def find() -> Iterator[DataFile]:
+            files = filter(None, search_entries(roots))
+            return (file for file in files if file.has_content and (with_data or not file.is_data))
+
+        with _as_unavailable(task):
+            if not await run_tree_operation(lambda: any(find())):
+                return ""
+            since = self._clock.now() - FAILED_START_FILES_S if has_never_worked else 0.0
+            await self._create(task, name, since, lambda: link_files(self._catalog.local.data_dir(name), "/", find()))
+        return await self._catalog.discard(name, gives_up_data=False)
 
     async def rescue_files(self, task: Assignment, roots: Sequence[SearchRoot], tag: str) -> str:
         """Hard-link files that are about to be replaced into a new volume, and return its name; empty without files.
@@ -300,43 +332,48 @@ class UnsavedFileTracker:
         is_displaced: bool,
         may_delete_others: bool = False,
     ) -> str:
-        service = helped_name(task.version.name)
-        try:
+        service, now = helped_name(task.version.name), self._clock.now()
+        with _as_unavailable(task):
             found = await run_tree_operation(summarize, service, task.id, roots)
             if not found.paths:
                 return ""
             found = replace(found, volume=f"{service}_rescued-{rescue_id}", is_displaced=is_displaced)
-            await self._keep(task, found, roots, may_delete_others=may_delete_others)
-        except OSError as error:
-            raise SwarmError(
-                Code.UNAVAILABLE, f"cannot keep the files of task {task.id} in a new volume: {error}"
-            ) from error
+            created_at = await asyncio.to_thread(self._created_at, task)
+            rescue = Rescue(found, task.short_name, now, now - created_at)
+            if may_delete_others and await self._relief.is_disk_full():
+                await run_tree_operation(_delete_all_but_data, self._relief.reason_to_empty(task), roots)
+            await self._create(
+                task, found.volume, created_at, lambda: fill_volume(self._catalog.local, rescue, find_data(roots))
+            )
+            await self._refresh()
+        _log.warning("task_files_rescued", task=task.id, volume=found.volume)
         return found.volume
 
-    async def _keep(
-        self, task: Assignment, found: UnsavedFiles, roots: Sequence[SearchRoot], *, may_delete_others: bool
-    ) -> None:
-        name, now = found.volume, self._clock.now()
-        created_at = await asyncio.to_thread(self._created_at, task)
-        rescue = Rescue(found, task.short_name, now, now - created_at)
+    async def _create(self, task: Assignment, name: str, data_since: float, fill: Callable[[], None]) -> None:
+        """Create and fill a volume. On a full disk, try again with some of the reserved space."""
         labels = {STACK_LABEL: stack} if (stack := task.version.labels.get(STACK_LABEL)) else {}
 
-        async def fill() -> None:
+        async def create() -> None:
             await self._catalog.create(Volume(name=name, labels=labels, driver=LOCAL))
-            await run_disk_write(self._catalog.local.amend, name, data_since=created_at)
-            await run_to_completion(run_tree_operation(fill_volume, self._catalog.local, rescue, find_data(roots)))
+            await run_disk_write(self._catalog.local.amend, name, data_since=data_since)
+            await run_to_completion(run_tree_operation(fill))
 
         try:
-            await fill()
+            await create()
         except (SwarmError, OSError) as error:
             if not _is_disk_full(error):
                 raise
-            if may_delete_others:
-                await run_tree_operation(_delete_all_but_data, roots)
             await self._relief.lend_space()
-            await fill()
-        _log.warning("task_files_rescued", task=task.id, volume=name)
-        await self._refresh()
+            await create()
+
+
+@contextlib.contextmanager
+def _as_unavailable(task: Assignment) -> Iterator[None]:
+    try:
+        yield
+    except OSError as error:
+        message = f"cannot keep the files of task {task.id} in a new volume: {error}"
+        raise SwarmError(Code.UNAVAILABLE, message) from error
 
 
 def _is_for_data(task: Assignment, target: str) -> bool:
@@ -354,7 +391,7 @@ def _is_disk_full(error: SwarmError | OSError) -> bool:
     return error.errno == errno.ENOSPC if isinstance(error, OSError) else error.code is Code.RESOURCE_EXHAUSTED
 
 
-def _delete_all_but_data(roots: Sequence[SearchRoot]) -> None:
+def _delete_all_but_data(reason: RemovalReason, roots: Sequence[SearchRoot]) -> None:
     """Delete all of a stopped task's files except its data, so that the data can be saved on a full disk.
 
     `FullDiskRelief` would delete these files next anyway.
@@ -367,9 +404,7 @@ def _delete_all_but_data(roots: Sequence[SearchRoot]) -> None:
             if found.path.endswith("/"):
                 walk(path, lambda _, entry: kept.add(entry.stat(follow_symlinks=False).st_ino), raise_error)
 
-    def delete(parent: int, entry: os.DirEntry[str]) -> None:
-        if entry.is_file(follow_symlinks=False) and entry.stat(follow_symlinks=False).st_ino not in kept:
-            os.unlink(entry.name, dir_fd=parent)
+    def is_other(entry: os.DirEntry[str]) -> bool:
+        return entry.is_file(follow_symlinks=False) and entry.stat(follow_symlinks=False).st_ino not in kept
 
-    for root in roots:
-        walk(root.source, delete, ignore_error)
+    remove_user_files(reason, (root.source for root in roots if root.source.is_dir()), is_other)

@@ -5,63 +5,18 @@ import socket
 import time
 
 import pytest
-from hypothesis import given, settings
-from hypothesis import strategies as st
 from msgspec.structs import replace
 
-from swarmpy.model.spec.service_spec import Mount, RestartPolicy
-from swarmpy.model.states import FileFate, KeptFiles, MountType
+from swarmpy.model.spec.service_spec import RestartPolicy
+from swarmpy.model.states import FileFate, KeptFiles
+from swarmpy.model.storage.removed_volume import MAX_KEPT_S, deletion_time
 from swarmpy.model.workload.local_restart import LocalRestartPolicy
-from swarmpy.worker.containerd import types
-from swarmpy.worker.volume.store import anonymous_name
-from tests.support.container_tasks import task
-from tests.support.executor_harness import ExecutorHarness
+from swarmpy.worker.executor.container.unsaved_files import FAILED_START_FILES_S
 from tests.support.projects import write_files
+from tests.support.replica_files import Replica
 
 HOUR_S = 3600
-
-
-class Replica:
-    """The tasks of one replica, whose overlay layers are plain directories."""
-
-    def __init__(self, state):
-        self.harness, self.own_files = (harness := ExecutorHarness(state)), harness.own_files
-        self.task, self.kept, self.started = None, KeptFiles.NONE, 0
-        harness.images.mounts = self._mounts
-
-    async def _mounts(self, key):
-        (layer := self.harness.state / "layers" / key).mkdir(parents=True, exist_ok=True)
-        return (types.Mount("overlay", "overlay", (f"upperdir={layer}",)),)
-
-    @property
-    def layer(self):
-        return self.harness.state / "layers" / self.task.id
-
-    @property
-    def volume(self):
-        return self.harness.volumes.data_dir(anonymous_name(self.task.id, "/data"))
-
-    async def start(self, **fields):
-        """Start a task, which takes its predecessor's files if that has kept any."""
-        earlier, self.started = self.task if self.kept else None, self.started + 1
-        new = task(f"t{self.started}", ["run"], mounts=(Mount(type=MountType.VOLUME, target="/data"),))
-        self.task = replace(new, keeps_files=True, file_fate=FileFate.KEEP, **fields)
-        await self.harness.executor.prepare(self.task, ())
-        await self.own_files.before_start(self.task, earlier)
-
-    async def end_start(self, *, before_writes):
-        await self.own_files.record_start_end(self.task, time.time() + (-HOUR_S if before_writes else HOUR_S))
-
-    async def exit(self, fate=FileFate.KEEP, *, has_failed_start=False):
-        self.kept = await self.own_files.after_exit(
-            self.task, self.kept, is_lost=False, has_failed_start=has_failed_start
-        )
-        await self.harness.executor.release(replace(self.task, file_fate=fate if self.kept else FileFate.DISCARD), ())
-        kept, self.kept = self.kept, self.kept if fate is FileFate.KEEP else KeptFiles.NONE
-        return kept
-
-    def files(self):
-        return sorted(str(path.relative_to(self.layer)) for path in self.layer.rglob("*") if not path.is_dir())
+NONE, FILES, DATA = KeptFiles
 
 
 @pytest.fixture
@@ -73,28 +28,33 @@ async def replica(tmp_path):
 @pytest.mark.parametrize(
     ("path", "content", "during_start", "later"),
     [
-        ("app/uploads/a.png", "x", KeptFiles.FROM_STARTS, KeptFiles.DATA),
-        ("installed", "", KeptFiles.FROM_STARTS, KeptFiles.DATA),
-        ("app/notes.db", "x", KeptFiles.DATA, KeptFiles.DATA),
-        ("app/logs/access", "x", KeptFiles.NONE, KeptFiles.NONE),
-        ("app/.cache/a.db", "x", KeptFiles.NONE, KeptFiles.NONE),
-        ("app/server.pid", "1", KeptFiles.NONE, KeptFiles.NONE),
-        ("tmp/upload", "x", KeptFiles.NONE, KeptFiles.NONE),
-        ("root/.ash_history", "x", KeptFiles.NONE, KeptFiles.NONE),
-        ("etc/resolv.conf", "", KeptFiles.NONE, KeptFiles.NONE),  # the runtime's mount point
+        ("app/uploads/a.png", "x", FILES, DATA),
+        ("installed", "", FILES, DATA),
+        ("app/notes.db", "x", DATA, DATA),
+        ("tmp/shop.db", "x", DATA, DATA),
+        ("tmp/kafka-logs/orders-0/00000000.log", "x", FILES, DATA),
+        ("tmp/sess_1", "x", FILES, FILES),
+        ("tmp/hsperfdata_root/1", "x", FILES, FILES),
+        ("app/logs/payments.csv", "x", FILES, FILES),
+        ("app/.cache/a.db", "x", FILES, FILES),
+        ("root/.ash_history", "x", FILES, FILES),
+        ("app/server.pid", "1", NONE, NONE),
+        ("tmp/.X99-lock", "1", NONE, NONE),
+        ("run/app/lock", "1", NONE, NONE),
+        ("etc/resolv.conf", "", NONE, NONE),  # the runtime's mount point
     ],
 )
 async def test_what_is_kept(replica, path, content, during_start, later):
     write_files(replica.layer, {path: content})
     assert await replica.own_files.search(replica.task, KeptFiles.NONE) is during_start
-    await replica.end_start(before_writes=True)
+    await replica.own_files.record_start_end(replica.task, time.time() - HOUR_S)
     assert await replica.own_files.search(replica.task, KeptFiles.NONE) is later
 
 
 async def test_the_next_task_gets_the_files_without_those_of_the_old_process(replica, tmp_path, monkeypatch):
     outside = write_files(tmp_path / "outside", {"run/host.pid": "1"})
     runtime = {"tmp/.X0-lock": "1", "run/app/lock": "", "app/tmp/pids/server.pid": "1"}
-    write_files(replica.layer, runtime | {"app/upload": "x", "app/logs/a.log": "x"})
+    write_files(replica.layer, runtime | {"app/upload": "x", "app/logs/a.log": "x", "tmp/a": "x"})
     write_files(replica.volume, {"row": "x", "db.pid": "1"})
     (replica.layer / "var").symlink_to(outside)
     monkeypatch.chdir(replica.layer)
@@ -104,7 +64,7 @@ async def test_the_next_task_gets_the_files_without_those_of_the_old_process(rep
     earlier = replica.task
     await replica.start()
     await replica.own_files.before_start(replica.task, earlier)  # as after a restart of the worker
-    assert replica.files() == ["app/logs/a.log", "app/upload"]
+    assert replica.files() == ["app/logs/a.log", "app/upload", "tmp/a"]
     assert not (replica.layer / "run/app").exists() and (outside / "run/host.pid").exists()
     assert [path.name for path in replica.volume.iterdir()] == ["row"]
     assert replica.harness.unsaved.report() is None
@@ -113,13 +73,60 @@ async def test_the_next_task_gets_the_files_without_those_of_the_old_process(rep
 @pytest.mark.parametrize(
     ("path", "max_attempts", "kept"), [("key", 0, [1, 1, 0]), ("key", 3, [1, 0]), ("a.db", 0, [2, 2, 2, 2])]
 )
-async def test_failing_starts_drop_only_the_files_of_starts(tmp_path, path, max_attempts, kept):
+async def test_failing_starts_set_aside_only_the_files_of_starts(tmp_path, path, max_attempts, kept):
     replica, found = Replica(tmp_path), []
     for _ in kept:
         await replica.start(restart=LocalRestartPolicy(RestartPolicy(max_attempts=max_attempts)))
         write_files(replica.layer, {path: "x"})
         found.append(await replica.exit(has_failed_start=True))
     assert found == kept
+    assert replica.set_aside() == ({"key"} if path == "key" else set()) and not replica.harness.unsaved.report()
+
+
+@pytest.mark.parametrize(("has_worked", "kept_s"), [(True, MAX_KEPT_S), (False, FAILED_START_FILES_S)])
+async def test_what_only_failed_starts_have_written_expires_sooner(replica, has_worked, kept_s):
+    await replica.harness.clock.advance(HOUR_S)
+    write_files(replica.layer, {"key": "x"})
+    await replica.end_start()
+    await replica.exit(has_failed_start=not has_worked)
+    while replica.kept:
+        await replica.start()
+        await replica.exit(has_failed_start=True)
+    (volume,) = replica.harness.volumes.list("web_*")
+    assert deletion_time(volume.name) == replica.harness.clock.now() + kept_s
+
+
+@pytest.mark.parametrize(
+    ("later", "left", "set_aside"),
+    [
+        ("app/logs/out", [], {"app/logs/out", "key", "tmp/lock"}),
+        ("app/upload", ["app/upload", "key"], {"tmp/lock"}),
+        ("tmp/queue", ["key", "tmp/lock", "tmp/queue"], set()),
+        ("tmp/topics/0", ["key", "tmp/lock", "tmp/topics/0"], set()),
+    ],
+)
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_what_is_set_aside_for_a_start_that_fails_or_hangs(replica, later, left, set_aside, hangs):
+    write_files(replica.layer, {"key": "x", "tmp/lock": ""})
+    await replica.end_start()
+    write_files(replica.layer, {later: "x"})
+    await replica.exit()
+    for _ in range(1 if hangs else 3):
+        await replica.start()
+        assert not hangs or await replica.own_files.give_up_start(replica.task, replica.kept) is bool(set_aside)
+        await replica.exit(has_failed_start=not hangs)
+    await replica.start()
+    assert (replica.files(), replica.set_aside()) == (left, set_aside)
+
+
+@pytest.mark.parametrize(("listen_s", "timeout_s"), [(None, 0), (1, 30), (20, 100), (500, 0)])
+async def test_a_start_is_compared_with_the_last_one(replica, listen_s, timeout_s):
+    write_files(replica.layer, {"a.db": "x"})
+    at = replica.harness.clock.now() + (listen_s or 5)
+    await replica.own_files.record_start_end(replica.task, at, listens=listen_s is not None)
+    await replica.exit()
+    await replica.start()
+    assert await replica.own_files.start_timeout_s(replica.task) == timeout_s
 
 
 async def test_an_update_rescues_a_database_that_an_earlier_task_wrote(replica):
@@ -146,23 +153,10 @@ async def test_rescues_stay_until_they_are_acknowledged_or_repeated(tmp_path):
     assert len(unsaved.report()) == 6 and unsaved.report()[0].task_id == "t1"
 
 
-@pytest.mark.slow
-@settings(max_examples=30, deadline=None)
-@given(steps=st.lists(st.sampled_from(["upload", "database", "log", "crash", "failed start", "move", "update"])))
-async def test_each_file_is_in_the_task_or_rescued_unless_an_update_dropped_it(tmp_path_factory, steps):
-    replica, expected = Replica(tmp_path_factory.mktemp("node")), set()
-    await replica.start()
-    for number, step in enumerate(steps):
-        if path := {"upload": f"u{number}", "database": f"{number}.db", "log": f"{number}.log"}.get(step):
-            await replica.end_start(before_writes=True)
-            write_files(replica.layer, {f"app/{path}": path})
-            expected |= {path} if step != "log" else set()
-            continue
-        fate = {"move": FileFate.RESCUE, "update": FileFate.DISCARD}.get(step, FileFate.KEEP)
-        await replica.exit(fate, has_failed_start=step == "failed start")
-        if fate is not FileFate.KEEP:
-            rescued = replica.harness.volumes.data_dir(f"web_rescued-{replica.task.id}").glob("*")
-            assert {path.name for path in rescued} == {name for name in expected if step == "move" or ".db" in name}
-            expected = set()
-        await replica.start()
-        assert {f"app/{name}" for name in expected} <= set(replica.files())
+async def test_the_first_update_of_a_task_without_a_history_rescues_all_its_data(replica):
+    (replica.harness.directories.task_dir("t1") / "container/history.json").unlink()
+    await replica.end_start()
+    write_files(replica.layer, {"app/upload": "x"})
+    replica.task = replace(replica.task, file_fate=FileFate.DISCARD)
+    await replica.exit(FileFate.DISCARD)
+    assert replica.rescued() == {"upload"}

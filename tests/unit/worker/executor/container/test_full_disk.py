@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.states import TaskState
+from swarmpy.model.states import FileFate, TaskState
 from swarmpy.reasons import Reason
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.full_disk import LARGE_FILES, FullDiskRelief
@@ -61,7 +61,9 @@ async def test_only_a_service_that_holds_much_is_blamed(
     ("case", "layer", "reserve"),
     [
         ("stopped", 0, 12),
-        ("crashed", 0, 16),
+        ("crashed", LARGE_FILES, 16),
+        ("restarted", LARGE_FILES, 12),
+        ("moved", LARGE_FILES, 12),
         ("small", 3, 12),
         ("standalone", LARGE_FILES, 16),
         ("not full", LARGE_FILES, 16),
@@ -70,6 +72,8 @@ async def test_only_a_service_that_holds_much_is_blamed(
 async def test_what_is_freed_after_a_task_has_ended(tmp_path: Path, case: str, layer: int, reserve: int) -> None:
     disk = Disk(tmp_path, 3 if case == "small" else LARGE_FILES, is_full=case != "not full")
     task = replace(OLD, desired_state=TaskState.SHUTDOWN, local=case == "standalone")
+    fates = {"crashed": FileFate.KEEP, "restarted": FileFate.KEEP, "moved": FileFate.RESCUE}
+    task = replace(task, file_fate=fates.get(case, FileFate.DISCARD))
     await disk.relief.after_release(task, was_stopped=case != "crashed")
     assert (disk.files("layer"), disk.files("reserve")) == (layer, reserve)
 
