@@ -550,6 +550,19 @@ def test_unit_tests_never_sleep() -> None:
                 assert not waits, f"{relative(path)}:{node.lineno} sleeps"
 
 
+def test_users_files_are_deleted_through_one_function() -> None:
+    """The other modules delete only the node's own records, scratch copies and unused snapshots."""
+    others = {
+        "executor": "aborted_starts components files kept_files sent_files volume_refills",
+        "volume": "directory_swap mounts store tree user_files",
+        "backup": "mirror restore_path sources",
+    }
+    for package, names in others.items():
+        for path in (ROOT / "worker" / package).rglob("*.py"):
+            deletes = re.search(r"\b(remove_tree|remove_contents|rmtree)\b", path.read_text())
+            assert not deletes or path.stem in names.split(), f"{relative(path)}: call `remove_user_files`"
+
+
 def test_except_star_is_not_used() -> None:
     """See `swarmpy.util.aio.exception_groups`."""
     product = (path for path in SOURCES if "tests" not in path.relative_to(ROOT).parts)
