@@ -49,7 +49,7 @@ def release_claims(ref: str, slot: int, tx: Transaction) -> list[int]:
         affinity = placement_affinity(tx, task)
         binding = affinity.lacking or list(affinity.binding)
         if not _is_waiting(tx, task):
-            binding = [claim for claim in binding if claim.is_local] or required_directories(tx, task)
+            binding = [claim for claim in binding if claim.is_node_data] or required_directories(tx, task)
         if held := next((claim for claim in binding if is_held_by_other(tx, service.name, task, claim)), None):
             followed = f"{service.name}.{task.slot} follows the services that write to {held.label}: release those"
             continue

@@ -1,4 +1,5 @@
-"""Checks that refuse a spec if data would be hidden (see `hidden_data.py`), split, or get a second writer.
+"""Checks that refuse a spec if data would be hidden (see `hidden_data.py`), split, get a second writer, or
+gather running replicas on one node.
 
 The checks look at one spec at a time, so they also cover
 `docker stack deploy`. The checks in `swarmpy/compose/renames.py` look at the whole stack file.
@@ -12,12 +13,20 @@ from typing import Final
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.hidden_data import hidden_data_problems
-from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys import renames
-from swarmpy.model.placement.shared_volumes import can_run_on, shareable_volumes, split_volume_problem, split_volumes
+from swarmpy.model.placement import colocation
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    can_run_on,
+    listed_in,
+    shareable_volumes,
+    split_volume_problem,
+    split_volumes,
+)
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import database_mounts
@@ -45,6 +54,7 @@ def check_renames(
     for problem in rename_conflicts(view, spec, before, others, empty_directories):
         raise precondition(problem.message)
     _check_split_volumes(view, spec, before)
+    _check_collapse(view, spec, before)
 
 
 def _check_split_volumes(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
@@ -57,6 +67,22 @@ def _check_split_volumes(view: StoreView, spec: ServiceSpec, before: Service | N
         for other in view.find(SERVICES, "volume", volume):
             if other.stack == stack and not is_helper(other.name) and volume in split_volumes(spec, other.spec, nodes):
                 raise precondition(f"service {spec.name} {split_volume_problem(volume, other.name)}")
+
+
+def _check_collapse(view: StoreView, spec: ServiceSpec, before: Service | None) -> None:
+    """Refuse a spec that would move running replicas from several nodes to one: its own, or those of its stack."""
+    stack, nodes = spec.labels.get(STACK_LABEL, ""), view.all(NODES)
+    spec = spec if before is None else before.with_volumes(spec)
+    users = {user.name: user for volume in shareable_volumes(spec) for user in view.find(SERVICES, "volume", volume)}
+    users |= {} if before is None else {before.name: before}
+    old = [user.effective_spec for user in users.values() if user.stack == stack]
+    others = [user.effective_spec for user in users.values() if user.stack != stack]
+    new = [spec, *(other for other in old if other.name != spec.name)]
+    for held, source in colocation.newly_held(old, new, others, listed_in(spec, LOCAL_PATHS_LABEL), nodes):
+        tasks = {name: view.find(TASKS, "service_id", user.id) for name, user in users.items()}
+        placed = {name: {task.node_id for task in own if task.is_wanted} - {""} for name, own in tasks.items()}
+        if problem := colocation.collapse_problem(held, source, [*new, *others], placed, nodes):
+            raise precondition(f"service {held.name} {problem}")
 
 
 def rename_conflicts(

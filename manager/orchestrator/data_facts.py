@@ -57,4 +57,4 @@ class DataFacts:
     def is_held_by_directory(self, task: Task) -> bool:
         """Return whether the successor of a task would wait for the node that has its local directory."""
         affinity = placement_affinity(self._view(), task, self._versions.get(self._service.spec_version))
-        return any(claim.is_local for claim in affinity.binding)
+        return any(claim.is_node_data for claim in affinity.binding)

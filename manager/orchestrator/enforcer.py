@@ -63,7 +63,7 @@ class ConstraintEnforcer:
             for claim in (change.after for change in commit.changes_to(VOLUME_CLAIMS) if change.after is not None):
                 copies = (
                     ()
-                    if claim.is_directory and not claim.is_local
+                    if claim.is_directory and not claim.is_node_data
                     else claims_by(self._store.view(), "volume", claim.source)
                 )
                 self._nodes.update(copy.node_id for copy in copies if copy.node_id != claim.node_id and copy.left_at)

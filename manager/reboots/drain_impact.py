@@ -48,7 +48,7 @@ def drain_impact(view: StoreView, node: Node, *, moves_volumes: bool) -> DrainIm
         f"the volumes of {name} cannot move, because no other node has a place for it" for name in sorted(stuck)
     )
     for service, tasks in tasks_by_service(view, node):
-        waits = any(claim.is_local for task in tasks for claim in placement_affinity(view, task).binding)
+        waits = any(claim.is_node_data for task in tasks for claim in placement_affinity(view, task).binding)
         if service.name.casefold() not in with_data and not waits and not has_no_other_node(view, service, node):
             warnings.append(describe_interruption(view, node, service, tasks))
     others = (other for other in view.all(NODES) if other.id != node.id and other.is_ready)

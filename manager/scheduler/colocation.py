@@ -1,9 +1,9 @@
 """Placement of tasks next to the services with which they share local volumes. Pure.
 
-Such services form a volume group. If the group's node is full, paused or restarting, a task waits, since those states
-are temporary. It runs on another node only if the specs themselves rule the group's node out: by a constraint, a limit
-per node, a host port, or the group's own reservations. A deploy warns of those cases. The replicas of a service that
-is a group by itself wait even then.
+Such services form a volume group. A task that cannot run on the group's node waits, since it would get a second, empty
+copy elsewhere. The exception is a service that asks for separate copies (`VolumeGroup.allows_copies`): it runs on
+another node if the specs themselves rule the group's node out, by a constraint, a limit per node, a host port, or the
+group's own reservations. A deploy warns of both cases.
 """
 
 from __future__ import annotations
@@ -64,6 +64,9 @@ class GroupPlacer:
         """
         if (node := self._group.awaited_node()) is not None and node.id in self._node_set.nodes:
             return PlacementResult({}, {self._waiting_for_node(self._node_set.nodes[node.id]): [t.id for t in tasks]})
+        if self._group.awaits_other_stack():
+            message = f"waits for another stack's service, which writes to {self._group.label}, to get a node"
+            return PlacementResult({}, {PendingReason(message, (Reason.WAITING_FOR_VOLUME,)): [t.id for t in tasks]})
         waiting: dict[PendingReason, list[str]] = {}
         if self._group.missing_data:
             if followers := [task.id for task in tasks if not self._group.leads(affinities[task.id])]:
@@ -131,12 +134,12 @@ class GroupPlacer:
     def _blocked_node(self, node_ids: Collection[str], tasks: Sequence[Task]) -> NodeInfo | None:
         """Return a node that is worth waiting for, or None.
 
-        Such a node would accept one of these tasks if it were available and ran only the services that share the
-        tasks' volumes.
+        Such a node has the only copy that the tasks may use, or would accept one of them if it were available and ran
+        only the services that share the tasks' volumes.
         """
-        is_single = self._group.is_single_service
-        if is_single and (claim := next((claim for claim in self._group.data if claim.node_id in node_ids), None)):
-            return self._node_set.nodes[claim.node_id]
+        allows_copies = self._group.allows_copies
+        if not allows_copies and (written := self._group.written_nodes.intersection(node_ids)):
+            return self._node_set.nodes[min(written)]
         alone = {node_id: _emptied(self._node_set.nodes[node_id]) for node_id in sorted(node_ids)}
         counted = {task.slot_key for task in tasks}
         for task in self._group.placed_tasks:
@@ -149,7 +152,7 @@ class GroupPlacer:
                 alone[node_id].count(self._requirements.need, 1)
         # A before-update command (hook) always waits for capacity on the group's node. On another node, it would run
         # its migration on an empty volume and report success.
-        must_wait = is_single or is_hook_job(self._requirements.version.name)
+        must_wait = not allows_copies or is_hook_job(self._requirements.version.name)
         filters = STATIC_FILTERS if must_wait else self._requirements.filters
         for node_id, info in alone.items():
             passing = (check_ready, check_programs, *([check_capabilities] if reports_shutdown(info.node) else []))

@@ -176,7 +176,7 @@ def within_start_nodes(view: StoreView, version: ServiceVersion, affinity: Volum
         return affinity
 
     def may_have_data(claim: VolumeClaim) -> bool:
-        return not claim.is_released and (claim.is_local is not False or claim in affinity.reported)
+        return not claim.is_released and (not claim.is_known_remote or claim in affinity.reported)
 
     nodes |= {claim.node_id for claim in affinity.claims if not claim.is_directory or may_have_data(claim)}
     return replace(affinity, claims=tuple(claim for claim in affinity.claims if claim.node_id in nodes))

@@ -14,7 +14,7 @@ whether it may go anywhere else, and what the user is told if it does. Take `db.
     node2 fails        node2, node1           waits for node2
 
 A single replica has `require` unless it sets something else. For a bind mount, that takes its node's report that the
-path is a local directory. Any other path is only preferred.
+path is on its own disk. Any other path is only preferred.
 
 The last row is the exception to `prefer`. Going back to node1 would look like a recovery, but would hide every write
 since the first failure, and each further outage would switch copies again. With `require`, the task already waits in
@@ -31,11 +31,13 @@ from dataclasses import dataclass
 
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.location import has_one_slot, locate, mounts_by_source, newest_first
+from swarmpy.manager.volumes.location import has_one_slot, is_node_data, locate, mounts_by_source, newest_first
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import is_shutting_down
+from swarmpy.model.placement.shared_volumes import holds_data
 from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState, VolumeAffinity
+from swarmpy.model.storage.image_volumes import is_replica_volume
 from swarmpy.model.storage.mounts import (
     is_kept_by_default,
     is_per_slot,
@@ -81,7 +83,7 @@ class VolumeNodeAffinity:
         release the claim.
         """
         local = [
-            claim for claim in self.binding if not claim.is_directory or (claim.is_local and claim in self.reported)
+            claim for claim in self.binding if not claim.is_directory or (claim.is_node_data and claim in self.reported)
         ]
         apart = (claim for claim in local if claim.node_id != self.binding[0].node_id)
         return list(dict.fromkeys((*(claim for claim in self.binding if claim.is_missing), *apart)))
@@ -135,7 +137,7 @@ def affinity_of(
 
     def binds(claim: VolumeClaim) -> bool:
         is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
-        directories = (normalize_source(mounts[claim].source),) if claim.is_local else ()
+        directories = (normalize_source(mounts[claim].source),) if is_node_data(view, claim) else ()
         is_required |= spec is not None and not setting and is_kept_by_default(spec, mounts[claim], directories)
         is_rebooted = not ignores_reboots and is_rebooting(view.get(NODES, claim.node_id))
         is_awaited = not claim.is_missing and (is_rebooted or would_flip(claim))
@@ -151,8 +153,10 @@ def affinity_of(
         return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
-        if claim.is_directory and not setting and not claim.is_local:
+        if claim.is_directory and not setting and not is_node_data(view, claim):
             return False  # the path may well be on a shared file system
+        if not (setting or is_single) and is_replica_volume(mounts[claim]) and not holds_data(mounts[claim]):
+            return False  # the logs or caches of one of several replicas, for which the user has asked for no volume
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
         return claim in latest or is_single or is_per_slot(mounts[claim])
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
@@ -29,7 +29,6 @@ from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     SPREAD_EDIT,
     common_mounts,
-    peak_tasks,
     shareable_volumes,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
@@ -76,7 +75,9 @@ class ReplicaData:
         has_older = any(c.source == self.claim.source and c != self.claim for c in self.affinity.claims)
         copy = "an older copy or no data" if has_older else "no data"
         unless = (
-            " (unless the nodes share that directory)" if self.claim.is_directory and not self.claim.is_local else ""
+            " (unless the nodes share that directory)"
+            if self.claim.is_directory and not self.claim.is_node_data
+            else ""
         )
         return f"{self.replica} will start on another node with {copy}, because {where}{unless}"
 
@@ -253,23 +254,13 @@ def _group_warnings(view: StoreView, service: Service, group: VolumeGroup) -> It
     others = (other for other in group.services.values() if other.id != service.id and other.stack == service.stack)
     members = [service, *sorted(others, key=lambda other: other.name)]
     with_data = {claim.node_id for claim in group.data if group.is_available(claim)}
-    is_announced = GROUP_LABEL in service.spec.labels
-    if is_announced and with_data <= {
-        task.node_id for member in members for task in _tasks(view, member) if task.is_wanted
-    }:
+    with_tasks = {task.node_id for member in members for task in _tasks(view, member) if task.is_wanted}
+    if GROUP_LABEL in service.spec.labels and with_data <= with_tasks:
         return
-    problems = list(colocation.obstacles([member.spec for member in members], view.all(NODES), {"": with_data}))
-    for name, problem, fix in problems:
-        subject = "it" if name == service.name else name
-        yield (
-            f"{subject} shares {group.label} with other services, but {problem}, so they will see different "
-            f"files: {fix}; if that is intended, set volume affinity none"
-        )
-    if not problems and not is_announced and (count := peak_tasks(service.spec)) > 1 and len(view.all(NODES)) > 1:
-        yield (
-            f"all {count} replicas run on one node, because they share {group.label} with other services; to "
-            "spread them, use a volume on a file server"
-        )
+    specs, nodes = [member.spec for member in members], view.all(NODES)
+    for obstacle in colocation.obstacles(specs, nodes, {"": with_data}):
+        subject = "it" if obstacle.service == service.name else obstacle.service
+        yield f"{subject} shares {group.label} with other services, but {obstacle.describe(specs, nodes)}"
 
 
 def _drain_wait_warnings(view: StoreView, service: Service, node: Node) -> Iterator[str]:
@@ -387,20 +378,16 @@ def _twin_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
 
 
 def _volumes_in_other_stacks(view: StoreView, spec: ServiceSpec, stack: str, volume: str) -> Iterator[str]:
-    """Yield the matching volumes of other stacks, present or removed, in case the user has renamed the stack.
+    """Yield the matching volumes of other stacks, in case the user has renamed the stack.
 
-    Unrelated stacks often have a `db` with the same image and volume, so a service in a present stack must have the
-    same environment too. Only admins see claims, and thus the volumes of removed stacks.
+    Unrelated stacks often have a `db` with the same image and volume, so the service must have the same environment
+    too. That cannot be checked for a removed stack.
     """
     service_suffix, volume_suffix = spec.name.removeprefix(stack), volume.removeprefix(stack)
     for other in view.all(SERVICES):
         if other.stack != stack and other.name == other.stack + service_suffix:
             mounts = other.spec.task.container.mounts if renames.has_same_settings(other.spec, spec) else ()
             yield from (mount.source for mount in mounts if mount.source == other.stack + volume_suffix)
-    for claim in view.all(VOLUME_CLAIMS):
-        expected = claim.service.removesuffix(service_suffix.casefold()) + volume_suffix.casefold()
-        if claim.has_data and claim.source.casefold() == expected and is_orphaned(view, claim):
-            yield claim.source
 
 
 def _split_warnings(view: StoreView, spec: ServiceSpec, on_one_node: Collection[str]) -> Iterator[str]:

@@ -17,8 +17,11 @@ The group is *tied* to its node, and no leader leaves, unless all leaders have `
 slots must wait for that node, if no other node suits all its services, or if a shared volume has data but no leader
 that runs, as after a job has filled it.
 
-A local directory that services of one stack mount counts as a shared volume. `_shared_directories` has the conditions.
+A node's path that services of one stack mount counts as a shared volume. `_is_shared_path` has the conditions.
 A service whose own replicas write to one volume or directory is a group by itself; see `replica_data.py`.
+
+Between stacks, membership is one-way. A stack that has no data of its own in a volume or path counts the other stacks'
+writers as members, and so follows them. Their own groups do not include it, so it never moves or holds them.
 """
 
 from __future__ import annotations
@@ -34,7 +37,10 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity, is_rebooting
 from swarmpy.manager.volumes.location import (
     claims_by,
+    has_data_rules,
+    has_run,
     is_from_stack,
+    is_node_data,
     is_orphaned,
     may_inherit,
     newest_claims,
@@ -49,15 +55,17 @@ from swarmpy.model.placement.shared_volumes import (
     are_kept_apart,
     are_nested,
     bind_sources,
-    holds_data,
+    can_run_on,
     listed_in,
+    may_run_apart,
     shareable_mounts,
     shareable_volumes,
     stays_spread,
+    writes_to,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, TaskSpec
-from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.mounts import is_system_path, normalize_source
+from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.storage.mounts import is_system_path, local_mounts, normalize_source
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key, source_label
 from swarmpy.model.storage.volume_copy import VolumeCopy
@@ -101,6 +109,18 @@ class VolumeGroup:
         return "replicas" if self.is_single_service else "services"
 
     @cached_property
+    def allows_copies(self) -> bool:
+        """Whether a task that the specs keep from the group's node gets a separate copy elsewhere. If not, it waits."""
+        if self.is_single_service:
+            return False
+        view, spec = self._view, replace(self.service.spec, task=self._version.task)
+        return (
+            not has_data_rules(view)  # COMPAT(0.11.0)
+            or may_run_apart(spec, (member.spec for member in self.services.values()), view.all(NODES))
+            or any(_uses_own_copy(view, self.service, source) for source in self._own_volumes)
+        )
+
+    @cached_property
     def placed_tasks(self) -> list[Task]:
         """The group's tasks that should be running, are assigned to a node, and mount a shared volume."""
 
@@ -129,14 +149,27 @@ class VolumeGroup:
 
     def homes(self) -> list[set[str]]:
         """Return the candidate nodes for a task that has no data of its own, as sets of node ids, best first."""
-        private = (claim for claim in self.claims if claim.service in self.services and claim.source not in self.shared)
+        private = [claim for claim in self.claims if claim.service in self.services and claim.source not in self.shared]
+        nodes = [claim.node_id for claim in private if not claim.is_released and not self._is_away(claim.node_id)]
         tiers = (
             {claim.node_id for claim in self.data if self.is_available(claim)},
             {claim.node_id for claim in self._all_current if self.is_available(claim)},
             {task.node_id for task in self.placed_tasks},
-            {claim.node_id for claim in private if not claim.is_released},
+            set(nodes if self.allows_copies else nodes[:1]),
         )
         return [found for tier in tiers if (found := {node_id for node_id in tier if not self._is_away(node_id)})]
+
+    @cached_property
+    def written_nodes(self) -> set[str]:
+        """The ids of the nodes that have the shared data, or on which another member is about to write it."""
+        writers = {
+            member.id: member.spec
+            for member in self.services.values()
+            if member.id != self.service.id and not self.shared.isdisjoint(_written_sources(member))
+        }
+        placed = ((writers.get(task.service_id), self._view.get(NODES, task.node_id)) for task in self.placed_tasks)
+        starting = {node.id for spec, node in placed if spec and node and can_run_on(spec, node)}
+        return {claim.node_id for claim in self.data} or starting
 
     @cached_property
     def missing_data(self) -> list[VolumeClaim]:
@@ -152,6 +185,12 @@ class VolumeGroup:
         node_ids = () if self.data or self.homes() else sorted({task.node_id for _, task in self._tasks})
         nodes = (self._view.get(NODES, node_id) for node_id in node_ids)
         return next((node for node in nodes if node and self._is_away(node.id) and self._is_tied(node.id)), None)
+
+    def awaits_other_stack(self) -> bool:
+        """Return whether a reader must wait until another stack's writer has a node, since that will not follow it."""
+        pending = (self.services[name] for (name, _), node_id in self._wanted_slots.items() if not node_id)
+        is_reader = self.shared.isdisjoint(_written_sources(self.service))
+        return is_reader and any(member.stack != self.service.stack for member in pending) and not self.written_nodes
 
     def stranded_data(self, node_id: str) -> VolumeClaim | None:
         """Return a claim on any data that only this node has, and that would not move if the node were lost."""
@@ -172,12 +211,13 @@ class VolumeGroup:
         own = affinity_of(self._view, task, self._version)
         claims = tuple(claim for claim in own.latest if not self._is_outdated(claim))
         claims = tuple(claim for claim in claims if claim in own.binding or not is_system_path(claim.source))
-        if self.is_single_service:  # a slot's logs and caches must not draw it away from the other replicas
-            mounts = shareable_mounts(self._version.task, bind_sources(self._version.task))
-            disposable = {source for source, mount in mounts.items() if not holds_data(mount)} - self.shared
-            claims = tuple(claim for claim in claims if claim in own.binding or claim.source not in disposable)
         binding = tuple(claim for claim in claims if claim in own.binding)
         binding = binding or tuple(claim for claim in claims if self._holds_back(claim))
+        if claims and not self.allows_copies:  # the slot's other data must not draw it away from the shared data
+            home = next(iter(self.homes()), ())
+            claims = tuple(c for c in claims if c in binding or c.source in self.shared or c.node_id in home)
+            if binding and (apart := self._data_apart_from(binding[0].node_id, claims)):
+                claims, binding = (apart, *claims), (apart, *binding)
         affinity = VolumeNodeAffinity(claims, binding, own.reported)
         if binding or any(claim.source in self.shared and not claim.is_released for claim in claims):
             return affinity
@@ -237,6 +277,11 @@ class VolumeGroup:
         claims = newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
         return [claim for claim in claims if may_inherit(view, self.services.get(claim.service, self.service), claim)]
 
+    def _data_apart_from(self, node_id: str, own: Collection[VolumeClaim]) -> VolumeClaim | None:
+        """Return a claim on shared data of which a slot with the claims `own` would get an empty copy on a node."""
+        present = {claim.source for claim in own} | {claim.source for claim in self.data if claim.node_id == node_id}
+        return next((claim for claim in self.data if claim.source in set(self._own_volumes) - present), None)
+
     def _current(self, volume: str) -> list[VolumeClaim]:
         return self._current_by_volume.get(volume, [])
 
@@ -279,7 +324,9 @@ class VolumeGroup:
 
     def _is_in_use(self, claim: VolumeClaim) -> bool:
         """Return whether the claim's slot has a task that should be running, and still writes to the claimed volume."""
-        return claim.owner in self._wanted_slots and _writes(self.services[claim.service], claim.source)
+        return claim.owner in self._wanted_slots and writes_to(
+            self.services[claim.service].effective_spec, claim.source
+        )
 
     def _is_leaving(self, claim: VolumeClaim) -> bool:
         return self._is_in_use(claim) and self._wanted_slots[claim.owner] not in ("", claim.node_id)
@@ -309,12 +356,12 @@ class VolumeGroup:
     def _holds_back(self, claim: VolumeClaim) -> bool:
         """Return whether a slot must stay on the node with its shared data, because the group cannot leave that node.
 
-        If several services share the data, the slot may still leave if its placement constraints now exclude the node.
+        If its constraints now exclude the node, it may still leave for a separate copy, or for another existing one.
         """
         node = self._view.get(NODES, claim.node_id)
         is_excluded = node is not None and explain_placement_mismatch(self._version.task.placement, node) is not None
-        is_excluded &= not self.is_single_service
-        is_shared = claim.source in self.shared and (claim.is_local or not claim.is_directory)
+        is_excluded &= self.allows_copies or len({other.node_id for other in self._current(claim.source)}) > 1
+        is_shared = claim.source in self.shared and (is_node_data(self._view, claim) or not claim.is_directory)
         return is_shared and not claim.is_released and not is_excluded and self._is_tied(claim.node_id)
 
     def _is_tied(self, node_id: str) -> bool:
@@ -443,54 +490,121 @@ def stays_with_volumes(view: StoreView, version: ServiceVersion) -> bool:
 def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: VolumeClaim) -> bool:
     """Return whether the claim that `task` waits for belongs to another slot that actively writes to the volume.
 
-    The data can then be abandoned only for that other slot.
+    The data can then be abandoned only for that other slot. Another stack's writer counts even while it is stopped.
     """
     name = owner_name(service_name).casefold()
     if claim.service == name and (claim.slot == task.slot or is_hook_job(service_name)):
         return False
-    writers = (service for service in view.find(SERVICES, "name", claim.service) if _writes(service, claim.source))
-    return any(other.is_wanted for writer in writers for other in view.find(TASKS, "slot", f"{writer.id}/{claim.slot}"))
+    stacks = {service.stack for service in view.find(SERVICES, "name", name)}
+    return any(
+        writer.stack not in stacks or any(t.is_wanted for t in view.find(TASKS, "slot", f"{writer.id}/{claim.slot}"))
+        for writer in view.find(SERVICES, "name", claim.service)
+        if writes_to(writer.effective_spec, claim.source)
+    )
 
 
-def _writes(service: Service, volume: str) -> bool:
-    mount = shareable_mounts(service.effective_spec.task, (volume,)).get(volume)
-    return mount is not None and not mount.read_only
+def _written_sources(service: Service) -> set[str]:
+    return {normalize_source(mount.source) for mount in local_mounts(service.effective_spec.task)}
+
+
+def _uses_own_copy(view: StoreView, service: Service, source: str) -> bool:
+    """Return whether a service has run with a volume or path on a node where its writers have never been."""
+    nodes = {claim.node_id for claim in claims_by(view, "volume", source)}
+    for task in view.find(TASKS, "service_id", service.id) if nodes and source not in _written_sources(service) else ():
+        version = view.get(SERVICE_VERSIONS, task.service_version_id)
+        if (
+            has_run(task)
+            and task.node_id not in nodes
+            and version
+            and source in shareable_mounts(version.task, (source,))
+        ):
+            return True
+    return False
+
+
+def _followed_writers(view: StoreView, service: Service, mount: Mount) -> list[Service]:
+    """Return the writers outside a service's stack that it follows for a mount. A path must be exactly the same.
+
+    Unrelated stacks use paths such as `/data`. So a path is followed only if the service could start on the writer's
+    node anyway, and does not use another node's directory already.
+    """
+    source = normalize_source(mount.source)
+    claims = [claim for claim in claims_by(view, "volume", source) if claim.has_data]
+    if mount.type is not MountType.BIND:
+        users = list(view.find(SERVICES, "volume", source))
+    elif has_data_rules(view) and not _uses_own_copy(view, service, source):  # COMPAT(0.11.0): `has_data_rules`
+        names = {claim.service for claim in claims if may_inherit(view, service, claim)}
+        users = [user for name in sorted(names) for user in view.find(SERVICES, "name", name)]
+    else:
+        return []
+    foreign = [user for user in users if user.id != service.id and not _is_peer(service, user, mount)]
+    own = [claim for claim in claims if _is_own_claim(view, service, claim, mount)] if foreign else []
+    if not all(claim.is_released for claim in own):
+        return []
+    abandoned = {claim.node_id for claim in own}
+    elsewhere = {claim.service for claim in claims if claim.node_id not in abandoned}
+    return [
+        user
+        for user in foreign
+        if (not own or user.name.casefold() in elsewhere)
+        and _can_join(user)
+        and writes_to(user.effective_spec, source)
+        and _is_same_volume(mount, shareable_mounts(user.effective_spec.task, (source,))[source])
+    ]
+
+
+def _is_peer(service: Service, other: Service, mount: Mount) -> bool:
+    """Return whether two services that share a mount place each other. Outside stacks, they do so only for volumes."""
+    return other.id == service.id or (
+        other.stack == service.stack and bool(other.stack or mount.type is not MountType.BIND)
+    )
+
+
+def _is_own_claim(view: StoreView, service: Service, claim: VolumeClaim, mount: Mount) -> bool:
+    named = view.find(SERVICES, "name", claim.service)
+    return any(_is_peer(service, other, mount) for other in named) if named else is_from_stack(claim, service.stack)
 
 
 def _group_mounts(view: StoreView, service: Service, task: TaskSpec) -> dict[str, Mount]:
     """Return the mounts through which a task of a service may join a group, by source."""
-    return shareable_mounts(task, set(_shared_directories(view, service, task)))
+    return {
+        source: mount
+        for source, mount in shareable_mounts(task, bind_sources(task)).items()
+        if mount.type is not MountType.BIND
+        or _is_shared_path(view, service, source)
+        or _followed_writers(view, service, mount)
+    }
 
 
-def _shared_directories(view: StoreView, service: Service, task: TaskSpec) -> Iterator[str]:
-    """Yield the task's bind mount sources that keep the services of its stack together, as a local volume would.
+def _is_shared_path(view: StoreView, service: Service, path: str) -> bool:
+    """Return whether a bind mount's source keeps the services of a stack together, as a local volume would.
 
-    A node must have reported the path as a local directory: to the deploy, which lists it in the group's label, or for
-    the stack's latest claim on it. A path without a claim, which is only read, counts like the paths nested with it.
+    A node must have reported the path as local: to the deploy, which lists it in the group's label, or for the stack's
+    latest claim on it. A path without a claim, which is only read, counts like the paths nested with it.
     """
-    for path in bind_sources(task) if service.stack else ():
-        others = list(_possible_sharers(view, service, path))
-        is_local = _is_local(view, service.stack, path)
-        if is_local is None:
-            is_local = any(_is_local(view, service.stack, source) for _, source in others)
-        if (is_local or path in listed_in(service.spec, GROUP_LABEL)) and not any(
-            stays_spread(other.spec, view.find(TASKS, "service_id", other.id), source) for other, source in others
-        ):
-            yield path
+    others = list(_peers(view, service, path))
+    is_local = _is_local(view, service.stack, path)
+    if is_local is None:
+        is_local = any(_is_local(view, service.stack, source) for _, source in others)
+    is_listed = bool(service.stack) and path in listed_in(service.spec, GROUP_LABEL)
+    return (is_local or is_listed) and not any(
+        stays_spread(other.spec, view.find(TASKS, "service_id", other.id), source) for other, source in others
+    )
 
 
 def _is_local(view: StoreView, stack: str, path: str) -> bool | None:
     claims = (claim for claim in claims_by(view, "volume", path) if is_from_stack(claim, stack))
     latest = max(claims, key=lambda claim: claim.used_at, default=None)
-    return None if latest is None else bool(latest.is_local)
+    return None if latest is None else is_node_data(view, latest)
 
 
-def _possible_sharers(view: StoreView, service: Service, source: str) -> Iterator[tuple[Service, str]]:
-    """Yield the services that mount a volume, or those of the same stack that see a directory, with their sources."""
+def _peers(view: StoreView, service: Service, source: str) -> Iterator[tuple[Service, str]]:
+    """Yield the services of the same stack that mount a volume or see a path, with their own sources."""
     if not source.startswith("/"):
-        yield from ((other, source) for other in view.find(SERVICES, "volume", source))
+        yield from ((other, source) for other in view.find(SERVICES, "volume", source) if other.stack == service.stack)
         return
-    for other in (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack):
+    stack = view.find(SERVICES, "stack", service.stack) if service.stack else ()
+    for other in (other for other in stack if other.stack == service.stack):
         paths = [path for path in bind_sources(other.spec.task) if _is_same_data(path, source)]
         if paths and (other is service or not are_kept_apart(service.spec, other.spec, view.all(NODES))):
             yield from ((other, path) for path in shareable_volumes(other.spec, paths) if path in paths)
@@ -511,10 +625,8 @@ def _connected(
     label = service.spec.labels.get(GROUP_LABEL)
 
     def add(other: Service) -> None:
-        services[other.name.casefold()], task = other, other.effective_spec.task
-        pending.extend(
-            (_group_mounts(view, other, task) if other.stack == service.stack else shareable_mounts(task)).values()
-        )
+        services[other.name.casefold()] = other
+        pending.extend(_group_mounts(view, other, other.effective_spec.task).values())
 
     for other in view.find(SERVICES, "stack", service.stack) if label and service.stack else ():
         # Include all services with the same group label, since the service that links them may not exist yet.
@@ -529,13 +641,15 @@ def _connected(
         if is_remote(view, source):
             continue
         names = {own_name for own in mounts if _is_same_data(own, source)}
-        for other, own in _possible_sharers(view, service, source):
+        for other, own in _peers(view, service, source):
             name, other_mount = other.name.casefold(), shareable_mounts(other.effective_spec.task, (own,))[own]
             if name != own_name and _can_join(other) and _is_same_volume(mount, other_mount):
                 names.add(name)
                 if name not in services:
                     add(other)
-        users[source] = len(names)
+        followed = {writer.name.casefold(): writer for writer in _followed_writers(view, service, mount)}
+        services |= followed
+        users[source] = len(names | followed.keys())
     return services, users
 
 

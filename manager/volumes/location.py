@@ -12,7 +12,8 @@ from typing import Final, Literal, TypeAlias
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, listed_in
@@ -79,7 +80,7 @@ def locate(
     found = {}
     for source, history in histories.items():
         inherited: list[VolumeClaim] = []
-        is_sought = source in volumes or (bool(named) and (history[0].is_local or not history[0].is_directory))
+        is_sought = source in volumes or (bool(named) and (history[0].is_node_data or not history[0].is_directory))
         if is_sought and all(claim.used_at < owner.created_at for claim in history for owner in named):
             others = (claim for key in (slot, ANY_SLOT) for claim in claims_by(view, "source", slot_key(source, key)))
             inherited = [claim for claim in others if is_orphaned(view, claim)]
@@ -104,13 +105,23 @@ def may_inherit(view: StoreView, heir: Service | None, claim: VolumeClaim) -> bo
     """
     if not claim.is_directory:
         return True
-    if not claim.is_local:
+    if not is_node_data(view, claim):
         return False
     if heir is None or is_from_stack(claim, heir.stack) or claim.service == heir.name.casefold():
         return True
     node, advised = view.get(NODES, claim.node_id), listed_in(heir.spec, START_NODES_LABEL)
     fits = node is not None and explain_placement_mismatch(heir.spec.task.placement, node) is None
     return fits and (not advised or claim.node_id in advised)
+
+
+def has_data_rules(view: StoreView) -> bool:
+    """COMPAT(0.11.0): the rules of placement that 0.9.0 lacks begin when the upgrade is finalized."""
+    return cluster_level(view) >= features.DATA_RULES
+
+
+def is_node_data(view: StoreView, claim: VolumeClaim) -> bool:
+    """COMPAT(0.11.0): `claim.is_node_data`, but a file counts only once the upgrade is finalized."""
+    return bool(claim.is_local) or (claim.is_local_file and has_data_rules(view))
 
 
 def is_from_stack(claim: VolumeClaim, stack: str) -> bool:
@@ -150,10 +161,13 @@ def has_one_slot(service: Service) -> bool:
     return max(service.desired_replicas, service.spec.mode.total_completions) <= 1
 
 
+def has_run(task: Task) -> bool:
+    return task.state is TaskState.RUNNING or bool(task.pid) or task.exit_code is not None
+
+
 def implied_claims(view: StoreView, task: Task) -> Iterator[VolumeClaim]:
     """Yield a volume claim for each local volume or directory that a task has written to by running on its node."""
-    has_run = task.state is TaskState.RUNNING or task.pid or task.exit_code is not None
-    version = view.get(SERVICE_VERSIONS, task.service_version_id) if has_run and task.slot else None
+    version = view.get(SERVICE_VERSIONS, task.service_version_id) if has_run(task) and task.slot else None
     node = view.get(NODES, task.node_id)
     if version is None or node is None:
         return

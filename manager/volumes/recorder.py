@@ -228,7 +228,7 @@ class VolumeClaimRecorder:
             directories = {
                 other.source
                 for other in claims_by(tx, "node_id", claim.node_id)
-                if other.is_local and other.has_data and other.owner == claim.owner
+                if other.is_node_data and other.has_data and other.owner == claim.owner
             }
             for directory in sorted(directories):
                 transitions.hand_over(tx, directory, claim.node_id, host)
@@ -312,10 +312,10 @@ def _obsolete_claims(view: StoreView, node_id: str) -> Sequence[VolumeClaim]:
         if not claim.is_void
         and (
             is_orphaned(view, claim)
-            or (claim.is_directory and not claim.is_local and view.get(TASKS, claim.task_id) is None)
+            or (claim.is_directory and not claim.is_node_data and view.get(TASKS, claim.task_id) is None)
         )
     ]
-    orphans.sort(key=lambda claim: (claim.is_local or not claim.is_directory, claim.used_at))
+    orphans.sort(key=lambda claim: (claim.is_node_data or not claim.is_directory, claim.used_at))
     return void + orphans[:-MAX_ORPHANS_PER_NODE]
 
 

@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator
 
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.location import claims_by, newest_first
+from swarmpy.manager.volumes.location import claims_by, is_node_data, newest_first
 from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
     bind_sources,
@@ -23,9 +23,13 @@ from swarmpy.model.placement.shared_volumes import (
     gathering_mounts,
     gathering_note,
     listed_in,
+    may_run_apart,
+    peak_tasks,
+    shareable_volumes,
 )
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.engines import is_database_path
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.service import Service
 
@@ -52,6 +56,8 @@ def split_data(view: StoreView, service: Service) -> list[VolumeClaim]:
         return []
     placed = {(task.slot, task.node_id) for task in view.find(TASKS, "service_id", service.id) if task.is_wanted}
     claims = [claim for claim in _counted_claims(view, service.spec, sources) if (claim.slot, claim.node_id) in placed]
+    # A file that is on several nodes is usually the same configuration file, mounted without `:ro`.
+    claims = [claim for claim in claims if not claim.is_local_file or is_database_path(claim.source)]
     for source in sources:
         if len(copies := {claim.node_id: claim for claim in claims if claim.source == source}) > 1:
             return sorted(copies.values(), key=lambda claim: claim.node_name)
@@ -60,17 +66,23 @@ def split_data(view: StoreView, service: Service) -> list[VolumeClaim]:
 
 def gathering_notes(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:
     """Return a note if `spec` starts to keep several replicas on one node, and the swarm has other nodes."""
-    sources = gathered_mounts(view, spec)
-    is_new = before is None or not gathered_mounts(view, before)
-    return [gathering_note(spec, next(iter(sources)))] if sources and is_new and len(view.all(NODES)) > 1 else []
+
+    def holding(spec: ServiceSpec) -> list[str]:
+        is_kept = peak_tasks(spec) > 1 and not may_run_apart(spec, (), ()) and not is_spread(view, spec)
+        volumes = (volume for volume in shareable_volumes(spec) if is_kept and not is_remote(view, volume))
+        shared = (one for one in volumes if any(user.name != spec.name for user in view.find(SERVICES, "volume", one)))
+        return [*gathered_mounts(view, spec), *shared]
+
+    sources, is_new = holding(spec), before is None or not holding(before)
+    return [gathering_note(spec, sources[0])] if sources and is_new and len(view.all(NODES)) > 1 else []
 
 
 def local_directories(view: StoreView, spec: ServiceSpec) -> set[str]:
-    """Return the bind mount sources of a service that are known to be directories on the nodes' own disks."""
+    """Return the bind mount sources of a service that are known to be directories or files on the nodes' own disks."""
     if not (paths := bind_sources(spec.task)):
         return paths
     claims = (claim for claim in claims_by(view, "service", spec.name.casefold()) if claim.is_local is not None)
-    reported = {claim.source: claim.is_local for claim in reversed(newest_first(claims))}
+    reported = {claim.source: is_node_data(view, claim) for claim in reversed(newest_first(claims))}
     return {path for path in paths if reported.get(path, path in listed_in(spec, LOCAL_PATHS_LABEL))}
 
 

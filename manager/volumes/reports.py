@@ -103,6 +103,7 @@ def left_behind_copy(
         left_at=left_at,
         copy=copy,
         is_local=claim.is_local,
+        is_local_file=claim.is_local_file,
     )
 
 

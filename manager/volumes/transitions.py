@@ -198,7 +198,7 @@ def repoint(
         known = replace(copy, is_empty=False) if copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
         origin = named.get(_key(old), old)
-        new = replace(new, is_local=origin.is_local)
+        new = replace(new, is_local=origin.is_local, is_local_file=origin.is_local_file)
         _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, origin), image=origin.image))
 
 

@@ -149,7 +149,7 @@ def only_copies(view: StoreView, node_id: str) -> list[VolumeClaim]:
     def is_missed(claim: VolumeClaim) -> bool:
         for service in view.find(SERVICES, "name", claim.service):
             setting = service.spec.task.placement.volume_affinity
-            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting and not claim.is_local):
+            if setting is VolumeAffinity.NONE or (claim.is_directory and not setting and not claim.is_node_data):
                 return False  # a cache, or a directory that may well be on a shared file system
             return claim.is_left_behind or (
                 claim in current and claim.state in (DataState.PRESENT, DataState.UNCHECKED)

@@ -17,7 +17,9 @@ from swarmpy.model.placement.shared_volumes import (
     gathering_mounts,
     listed_in,
     shareable_mounts,
+    shareable_volumes,
     sharing_services,
+    writes_to,
 )
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import IMAGE_LABEL, Mount, ServiceSpec
@@ -55,14 +57,16 @@ class ServiceBehavior(NamedTuple):
 
 
 class StackDirectories(NamedTuple):
-    """The bind mount sources that are directories on the nodes' own disks, and those that keep services together.
+    """The bind mount sources that are on the nodes' own disks, and those that keep services together.
 
-    `spread` names the services whose replicas stay on several nodes, although they write to the same data.
+    `spread` names the services whose replicas stay on several nodes, although they write to the same data. `writers`
+    has the services of other stacks that write to this stack's volumes or paths.
     """
 
     local: Collection[str] = ()
     shared: Collection[str] = ()
     spread: Collection[str] = ()
+    writers: Collection[Service] = ()
 
 
 def describe_service(
@@ -121,8 +125,12 @@ def _failover(
     gathering = gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL))
     if group is None and gathering and service.name not in directories.spread:
         return f"{_WAITS} (all replicas share {', '.join(gathering)})"
+    for source in (source for member in members for source in shareable_volumes(member.spec, directories.local)):
+        is_followed = any(writes_to(other.spec, source) and not _may_leave(other.spec) for other in directories.writers)
+        if is_followed and not any(writes_to(member.spec, source) for member in members):
+            return f"{_WAITS} (follows {source})"
     shared = () if group is None else group.volumes
-    writers = [member for member in members if _writes_to(member.spec, shared)]
+    writers = [member for member in members if any(writes_to(member.effective_spec, one) for one in shared)]
     if any(
         _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
     ):
@@ -151,10 +159,6 @@ def _describe_moved_data(spec: ServiceSpec, directories: Collection[str], *, is_
 
 def _waits(service: Service, directories: Collection[str]) -> bool:
     return any(service.waits_for(mount, directories) for mount in local_mounts(service.effective_spec.task))
-
-
-def _writes_to(spec: ServiceSpec, volumes: Collection[str]) -> bool:
-    return any(normalize_source(mount.source) in volumes for mount in writable_mounts(spec.task))
 
 
 def _may_leave(spec: ServiceSpec) -> bool:

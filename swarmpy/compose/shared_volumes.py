@@ -29,7 +29,6 @@ from swarmpy.model.storage.mounts import is_on_one_node
 from swarmpy.model.storage.volume_claim import source_label
 
 _OPT_OUT: Final = "`x-swarmpy: {volume_affinity: none}`"
-_CONSEQUENCE: Final = "so they will see different files"
 
 
 @dataclass(frozen=True)
@@ -48,11 +47,9 @@ class GroupReview:
 
     def warnings(self) -> Iterator[tuple[str, str]]:
         """Yield (service name, warning) for each reason why the managers cannot keep the group on one node."""
-        for name, problem, fix in colocation.obstacles(self.group.specs, self.nodes, self.placed):
-            yield (
-                name,
-                f"{self._sharing(name)}, but {problem}, {_CONSEQUENCE}: {fix}; if that is intended, set {_OPT_OUT}",
-            )
+        for obstacle in colocation.obstacles(self.group.specs, self.nodes, self.placed):
+            name = obstacle.service
+            yield name, f"{self._sharing(name)}, but {obstacle.describe(self.group.specs, self.nodes)}"
 
     def note(self) -> str:
         """Return the notice that several replicas of a service are put on one node; empty if none are."""

@@ -11,6 +11,7 @@ from swarmpy.compose.behavior import HEADINGS, ServiceBehavior, StackDirectories
 from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
+from swarmpy.deploy.shared_volumes import other_stacks_writers
 from swarmpy.deploy.state import list_stack_services, task_nodes
 from swarmpy.model.deploys.single_writers import has_remote_database, is_single_database
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, gathering_mounts, listed_in
@@ -43,6 +44,7 @@ class StackBehavior:
         self, client: Client, cluster: Cluster, request: DeployRequest, resolver: ServiceImageResolver
     ) -> None:
         self._client, self._cluster, self._resolver, self._stack = client, cluster, resolver, request.name
+        self._request = request
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
@@ -62,7 +64,8 @@ class StackBehavior:
             elif step.action is not DeployAction.FREE_PORTS and step.spec is not None:
                 after[step.name] = await self._with_spec(step.service, step.spec)
         self._expected = list(after.values())
-        self._directories = self._directories._replace(spread=await self._spread_services(existing))
+        writers = await other_stacks_writers(self._client, self._request, [one.spec for one in self._expected])
+        self._directories = self._directories._replace(spread=await self._spread_services(existing), writers=writers)
         return list(self._describe(self._expected).values())
 
     async def changes(self, steps: Sequence[DeployStep], existing: Sequence[Service]) -> list[ServiceBehavior]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import replace
 from itertools import combinations
 from typing import TYPE_CHECKING
@@ -25,6 +25,7 @@ from swarmpy.model.placement.shared_volumes import (
     split_volumes,
     stays_spread,
     total_reservations,
+    writes_to,
 )
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.model.storage.mounts import local_mounts
@@ -58,6 +59,7 @@ async def check_shared_volumes(
     """
     specs = [service.spec for service in services]
     directories = await _shared_directories(client, request, specs, existing)
+    await _refuse_collapses(client, request, services, existing, directories, found)
     readers = list(global_readers(specs))
     if not readers and not sharing_services(specs, directories):
         return {}
@@ -97,6 +99,40 @@ def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) 
         return replace(service, spec=msgspec.structs.replace(service.spec, labels=merged))
 
     return replace(stack, services=[labeled(service) for service in stack.services])
+
+
+async def _refuse_collapses(
+    client: Client,
+    request: DeployRequest,
+    services: Sequence[StackService],
+    existing: Sequence[Service],
+    directories: Collection[str],
+    found: StackDiagnostics,
+) -> None:
+    """Refuse a change that would move a service's running replicas from several nodes to one."""
+    deployed, by_name = {one.name: one for one in existing}, {one.spec.name: one for one in services}
+    new = [deployed[name].with_volumes(one.spec) if name in deployed else one.spec for name, one in by_name.items()]
+    if not any(spec.name in deployed and peak_tasks(spec) > 1 and spec.task.container.mounts for spec in new):
+        return
+    nodes, writers = await client.nodes.list(), await other_stacks_writers(client, request, new)
+    old, others = ([service.effective_spec for service in group] for group in (existing, writers))
+    paths = {path for path in request.directories if path in directories or any(writes_to(one, path) for one in others)}
+    for spec, source in colocation.newly_held(old, new, others, paths, nodes):
+        placed, service = await task_nodes(client, [*existing, *writers]), by_name[spec.name]
+        if service.node and (problem := colocation.collapse_problem(spec, source, [*new, *others], placed, nodes)):
+            found.error(service.node, f"services.{service.short}", problem)
+
+
+async def other_stacks_writers(client: Client, request: DeployRequest, specs: Sequence[ServiceSpec]) -> list[Service]:
+    """Return the visible services outside the stack that write to its external volumes or its nodes' paths."""
+    sources = {source for spec in specs for source in shareable_volumes(spec, request.directories)}
+    sources = {source for source in sources if not source.startswith(f"{request.name}_")}
+    others = [listed.service for listed in await client.services.list()] if sources else []
+    return [
+        other
+        for other in others
+        if other.stack != request.name and any(writes_to(other.effective_spec, source) for source in sources)
+    ]
 
 
 async def _refuse_split_volumes(

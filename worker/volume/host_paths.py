@@ -1,4 +1,4 @@
-"""The sources of bind mounts on this node: whether they exist, and which are directories on its own disks."""
+"""The sources of bind mounts on this node: whether they exist, and which are directories or files on its own disks."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def is_on_file_server(path: str, mounts: Sequence[tuple[str, str]]) -> bool:
 
 def _find(paths: Sequence[str]) -> pb.FindPathsResponse:
     found = list(filter(_may_exist, paths))
-    local = (path for path in found if _kind_of(path) is PathKind.LOCAL_DIRECTORY)
+    local = (path for path in found if _kind_of(path) in (PathKind.LOCAL_DIRECTORY, PathKind.LOCAL_FILE))
     return pb.FindPathsResponse(found=found, local=local, empty=filter(has_no_files, found))
 
 

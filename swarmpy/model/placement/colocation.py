@@ -8,17 +8,43 @@ from typing import NamedTuple
 from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.endpoints import PublishMode, addresses_conflict
-from swarmpy.model.placement.shared_volumes import can_run_on, covers, peak_tasks, total_reservations
+from swarmpy.model.placement.shared_volumes import (
+    LOCAL_PATHS_LABEL,
+    SPREAD_EDIT,
+    are_kept_apart,
+    can_run_on,
+    covers,
+    gathering_mounts,
+    listed_in,
+    may_run_apart,
+    peak_tasks,
+    shareable_volumes,
+    sharing_services,
+    total_reservations,
+    writes_to,
+)
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mounts import is_single_replica, local_mounts
+from swarmpy.model.storage.volume_claim import source_label
 
 
 class Obstacle(NamedTuple):
-    """A reason why a service cannot share a node with its group. In messages, `problem` follows the word "but"."""
+    """A reason why a service cannot share a node with its group.
+
+    `has_copies` means that the tasks have separate copies already, whatever the service's settings.
+    """
 
     service: str
     problem: str
     fix: str
+    has_copies: bool = False
+
+    def describe(self, group: Sequence[ServiceSpec], nodes: Collection[Node]) -> str:
+        """Return the problem, its consequence and the fix, to follow the word "but"."""
+        spec = next(spec for spec in group if spec.name == self.service)
+        is_apart = self.has_copies or may_run_apart(spec, group, nodes)
+        consequence = "they will see different files" if is_apart else "a task that does not fit will wait"
+        return f"{self.problem}, so {consequence}: {self.fix}; if their files may differ, set {SPREAD_EDIT}"
 
 
 def available_nodes(nodes: Iterable[Node]) -> list[Node]:
@@ -51,6 +77,74 @@ def are_kept_together(specs: Sequence[ServiceSpec], nodes: Sequence[Node]) -> bo
     return len(anchors) == 1 and not anchors[0].mode.kind.is_global and peak_tasks(anchors[0]) <= 1
 
 
+def newly_held(
+    before: Sequence[ServiceSpec],
+    after: Sequence[ServiceSpec],
+    others: Sequence[ServiceSpec],
+    directories: Collection[str],
+    nodes: Collection[Node],
+) -> Iterator[tuple[ServiceSpec, str]]:
+    """Yield the services whose replicas a change would put on one node unasked, each with the source that does so.
+
+    Replicas that have written to that source already keep their nodes' copies.
+
+    Args:
+        before, after: the services of a stack, with their automatic volumes.
+        others: the services of other stacks.
+    """
+    old = {spec.name: spec for spec in before}
+    held, was_held = (_holding_sources(specs, others, directories, nodes) for specs in (after, before))
+    for spec in after:
+        if not held[spec.name] or was_held.get(spec.name, True) or spec.mode.kind.is_job or is_single_replica(spec):
+            continue
+        has_copies = any(writes_to(old[spec.name], source) for source in held[spec.name])
+        if not has_copies and not any(_replica_obstacles(spec)) and len(common_nodes((spec,), nodes)) > 1:
+            yield spec, held[spec.name][0]
+
+
+def collapse_problem(
+    spec: ServiceSpec,
+    source: str,
+    users: Iterable[ServiceSpec],
+    placed: Mapping[str, Collection[str]],
+    nodes: Collection[Node],
+) -> str:
+    """Return why a service from `newly_held` is refused; empty if it is not running on several nodes.
+
+    Args:
+        users: the services that may write to `source`.
+        placed: by service name, the ids of the nodes that have its tasks.
+    """
+    if len(own := placed.get(spec.name, ())) < 2:
+        return ""
+    writers = [other.name for other in users if other.name != spec.name and writes_to(other, source)]
+    with_data = {node_id for name in writers for node_id in placed.get(name, ())}
+    home = min(common_nodes((spec,), nodes), key=lambda node: (node.id not in with_data, node.id not in own, node.name))
+    read_only = "" if writers or not writes_to(spec, source) else "mount it with `:ro` if they only read it, or "
+    return (
+        f"runs on {len(own)} nodes, and {source_label(source)} would move all its replicas to one: to keep them "
+        f"spread, {read_only}set {SPREAD_EDIT} if their files may differ; to run them on one node, add the constraint "
+        f"`{pin_constraint(home)}`"
+    )
+
+
+def _holding_sources(
+    specs: Sequence[ServiceSpec], others: Sequence[ServiceSpec], directories: Collection[str], nodes: Collection[Node]
+) -> dict[str, list[str]]:
+    """Return, by service name, the volumes and paths that keep all its replicas on one node."""
+    shared = {volume for group in sharing_services(specs, directories, nodes) for volume in group.volumes}
+    return {
+        spec.name: [
+            source
+            for source in shareable_volumes(spec, {*directories, *listed_in(spec, LOCAL_PATHS_LABEL)})
+            if source in shared
+            or source in gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL))
+            or any(writes_to(other, source) and not are_kept_apart(spec, other, nodes) for other in others)
+        ]
+        for spec in specs
+    }
+
+
 def obstacles(
     specs: Sequence[ServiceSpec], nodes: Collection[Node], placed: Mapping[str, Collection[str]]
 ) -> Iterator[Obstacle]:
@@ -71,7 +165,8 @@ def obstacles(
             f"merge the copies on one node, such as {with_data[0].name}, and give each of these services the "
             f"constraint {pin_constraint(with_data[0])}"
         )
-        yield Obstacle(specs[0].name, f"the nodes {names} each have their own data, which is never moved", fix)
+        problem = f"the nodes {names} each have their own data, which is never moved"
+        yield Obstacle(specs[0].name, problem, fix, has_copies=True)
     elif with_data and (misfits := [spec for spec in specs if not can_run_on(spec, with_data[0])]):
         for spec in misfits if len(misfits) < len(specs) or not common_nodes(specs, nodes) else ():
             fix = "change its constraints or platform, or first move the data with `swarmpy volume move`"
@@ -81,7 +176,7 @@ def obstacles(
     for spec in specs if len(with_data) == 1 else ():
         if set(placed.get(spec.name, ())) - {with_data[0].id} and can_run_on(spec, with_data[0]):
             problem = f"it runs apart from the data on node {with_data[0].name} until its tasks are replaced"
-            yield Obstacle(spec.name, problem, f"run `swarmpy service restart {spec.name}`")
+            yield Obstacle(spec.name, problem, f"run `swarmpy service restart {spec.name}`", has_copies=True)
 
 
 def data_nodes(

@@ -5,8 +5,10 @@ one group.
 
 The replicas of one service are *gathered* on one node for the same reason, unless the service asks to spread.
 
-Within a stack, a directory of a node counts as a volume that is named by its path, and shares its files with the paths
-inside it. A spec does not show whether a path is such a directory, so callers pass the paths that are as `directories`.
+A node's directory or file counts as a volume that is named by its path, and within a stack it shares its files with the
+paths inside it. A spec does not show whether a path is on a node's own disk, so callers pass those as `directories`.
+
+A stack follows the data that another stack writes, but has no effect on where that writer runs.
 """
 
 from __future__ import annotations
@@ -102,6 +104,20 @@ def asks_to_spread(spec: ServiceSpec) -> bool:
     )
 
 
+def may_run_apart(spec: ServiceSpec, group: Iterable[ServiceSpec], nodes: Collection[Node]) -> bool:
+    """Return whether a task that does not fit beside its shared data gets a separate copy. If not, it waits."""
+    has_own_nodes = not is_single_replica(spec) and (asks_to_spread(spec) or occupies_node_ports(spec))
+    others = (other for other in group if other.name != spec.name)
+    is_apart = any(are_kept_apart(spec, other, nodes) for other in others)
+    return has_own_nodes or is_apart or spec.task.placement.volume_affinity is VolumeAffinity.PREFER
+
+
+def writes_to(spec: ServiceSpec, source: str) -> bool:
+    """Return whether a service writes to a volume or path that other services can share."""
+    mount = None if spec.mode.kind.is_global else shareable_mounts(spec.task, (source,)).get(source)
+    return mount is not None and not mount.read_only
+
+
 def holds_data(mount: Mount) -> bool:
     """Return False for a mount of logs, caches or a system path, which lets one service's replicas spread."""
     target = normalize_path(mount.target)
@@ -174,7 +190,7 @@ def split_volume_problem(volume: str, other: str) -> str:
 def gathering_note(spec: ServiceSpec, source: str) -> str:
     """Return what it means that the replicas of a service are gathered because of `source`."""
     return (
-        f"all {_count(spec)} replicas of {spec.name} run on one node, because they write to {source_label(source)}, "
+        f"all {_count(spec)} replicas of {spec.name} run on one node, because they share {source_label(source)}, "
         f"and they wait for that node if it fails; to spread them, use a volume on a file server, or set {SPREAD_EDIT} "
         "if their files may differ"
     )

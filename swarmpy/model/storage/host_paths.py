@@ -24,7 +24,7 @@ class PathLocations(Model, frozen=True):
         found: the paths that exist, by the id of each node that has responded.
         failed: the error of each node that should have responded, by its id.
         forbidden: the paths that the caller may not bind-mount, which no node was asked about.
-        local: the paths that are directories for data on the node's own disks, by node id.
+        local: the paths that are directories or files for data on the node's own disks, by node id.
         empty: the paths that are directories without files, by node id. Releases before 0.8.0 report neither this nor
             `local`.
     """
@@ -41,7 +41,7 @@ class PathLocations(Model, frozen=True):
         return {node_id for node_id in having if path not in self.empty.get(node_id, ())}
 
     def is_local(self, path: str) -> bool:
-        """Return whether a path is a local directory on every node that has it. A file server may itself be a node."""
+        """Return whether a path is on the own disk of every node that has it. A file server may itself be a node."""
         holders = [node_id for node_id, found in self.found.items() if path in found]
         return bool(holders) and all(path in self.local.get(node_id, ()) for node_id in holders)
 

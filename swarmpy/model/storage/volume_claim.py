@@ -64,7 +64,7 @@ class VolumeClaim(Model, frozen=True):
         hostname: the name that the replica keeps; empty if its task had the default one.
         image: the image of the slot's latest task, for a deploy after the service was removed; empty if unknown.
         is_local: whether `source` is a directory on the node's own disk, rather than a file, a device or a path on a
-            file server; None until the node has reported it. Only such a directory holds its replica by default.
+            file server; None until the node has reported it. Only `is_node_data` holds a replica by default.
         is_outdated: `other_copy` was newer when an admin accepted older state. The copy stays missing until a user
             chooses, since the restored managers may have run the replica on it, which makes it look recent.
         is_local_file: the node has reported that `source` is a regular file on its own disk.
@@ -118,14 +118,19 @@ class VolumeClaim(Model, frozen=True):
         return self.source.startswith("/")
 
     @property
+    def is_node_data(self) -> bool:
+        """Whether the node has reported that the path is a directory or a regular file on its own disk."""
+        return bool(self.is_local) or self.is_local_file
+
+    @property
     def is_known_remote(self) -> bool:
         """Whether the node has reported that the path has no data on its own disk, as with an NFS mount."""
         return self.is_directory and self.is_local is False and not self.is_local_file
 
     @property
     def label(self) -> str:
-        """`volume db` or `directory /srv/db`, for messages."""
-        return source_label(self.source)
+        """`volume db`, `directory /srv/db` or `file /srv/app.db`, for messages."""
+        return f"file {self.source}" if self.is_local_file else source_label(self.source)
 
     @property
     def location(self) -> str:

@@ -14,6 +14,7 @@ from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.location import data_left_behind
+from swarmpy.manager.volumes.replica_data import split_data
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model import features
 from swarmpy.model.cluster.host_programs import DISK, ProgramFault, ProgramUse
@@ -26,13 +27,13 @@ from tests.support.store import put
 from tests.support.volume_swarm import PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, PREFER, user, where
 
-LOCAL, REMOTE = "/srv/db", "/mnt/nfs"
+LOCAL, REMOTE, FILE = "/srv/db", "/mnt/nfs", "/srv/notes.sqlite3"
 
 
 @asynccontextmanager
 async def reporting_swarm(level=features.LEVEL, defaults=Defaults.SAFE):
     async with three_nodes(level, defaults) as swarm:
-        await swarm.report_directories({LOCAL: True, REMOTE: False})
+        await swarm.report_directories({LOCAL: True, REMOTE: False, FILE: False}, files=[FILE])
         yield swarm
 
 
@@ -223,12 +224,71 @@ async def test_services_that_share_a_directory_start_wait_and_leave_together():
         assert where(swarm, "s_nginx", "s_app", "s_cron") == ["bb"] * 3
 
 
-@pytest.mark.parametrize(("name", "path", "node"), [("s_b", LOCAL, "c"), ("s_b", REMOTE, "a"), ("other_b", LOCAL, "a")])
-async def test_only_a_local_directory_of_the_same_stack_attracts_a_service(name, path, node):
+@pytest.mark.parametrize(
+    ("first", "second", "node"),
+    [
+        (LOCAL, member("s_b", LOCAL), "c"),
+        (REMOTE, member("s_b", REMOTE), "a"),
+        (LOCAL, member("other_b", LOCAL), "c"),
+        (LOCAL, member("other_b", f"{LOCAL}:ro"), "c"),
+        (LOCAL, user("alone", LOCAL), "c"),
+        (LOCAL, member("other_b", LOCAL, constraints=("node.id==b",)), "b"),
+        (LOCAL, member("other_b", "/srv"), "a"),
+        (LOCAL, member("other_b", f"{LOCAL}/uploads"), "a"),
+        (REMOTE, member("other_b", REMOTE), "a"),
+        (FILE, member("s_b", f"{FILE}:ro"), "c"),
+        (FILE, member("other_b", FILE), "c"),
+    ],
+)
+async def test_a_local_path_attracts_the_services_that_mount_it(first, second, node):
     async with reporting_swarm() as swarm:
-        await start_on_c(swarm, member("s_a", path))
-        await swarm.deploy(member(name, path))
-        assert where(swarm, name) == [node]
+        await start_on_c(swarm, member("s_a", first))
+        await swarm.deploy(second)
+        assert where(swarm, "s_a", second.name) == ["c", node]
+
+
+async def test_a_reader_of_its_own_nodes_directory_does_not_move_to_another_stacks():
+    async with reporting_swarm() as swarm:
+        await swarm.deploy(member("other_b", f"{LOCAL}:ro"))
+        await start_on_c(swarm, member("s_a", LOCAL))
+        await swarm.deploy(member("other_b", f"{LOCAL}:ro", image="v2"))
+        assert where(swarm, "other_b") != ["c"] and swarm.nodes("other_b")
+
+
+async def test_another_stacks_writer_does_not_hold_the_first_one():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, member("s_a", LOCAL, **PREFER))
+        await swarm.deploy(member("other_b", LOCAL))
+        await swarm.set_node("c", availability=Availability.DRAIN)
+        assert where(swarm, "s_a") == ["a"] and set(swarm.nodes("other_b")) <= {"c"}
+
+
+@pytest.mark.parametrize(("level", "nodes"), [(features.LEVEL, "ccc"), (features.LAST_LEVEL, "abc")])
+async def test_a_writable_file_keeps_replicas_together_once_the_upgrade_is_finalized(level, nodes):
+    async with reporting_swarm(level) as swarm:
+        await start_on_c(swarm, user("db", FILE))
+        await swarm.deploy(user("db", FILE, replicas=3))
+        assert where(swarm, "db") == [nodes]
+
+
+async def test_a_single_replica_waits_for_its_file():
+    async with reporting_swarm() as swarm:
+        await start_on_c(swarm, database(FILE))
+        await swarm.set_node("c", availability=Availability.DRAIN)
+        assert f"waits for node c, which has its data (file {FILE})" in swarm.newest().pending_reason
+        await abandon(swarm, "db")
+        assert swarm.nodes() == ["a"]
+
+
+@pytest.mark.parametrize(("path", "has_issue"), [(FILE, True), ("/srv/app.conf", False)])
+async def test_spread_replicas_keep_their_files_and_only_a_database_is_reported(path, has_issue):
+    async with reporting_swarm(features.LAST_LEVEL) as swarm:
+        await swarm.report_directories({path: False}, files=[path])
+        await swarm.deploy(database(path, replicas=3))
+        await swarm.finalize()
+        await swarm.deploy(database(path, replicas=3, image="db:2"))
+        assert where(swarm, "db") == ["abc"]
+        assert bool(split_data(swarm.store.view(), swarm.service("db"))) == has_issue
 
 
 async def test_a_service_on_several_nodes_stays_spread():

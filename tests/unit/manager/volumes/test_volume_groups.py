@@ -14,6 +14,8 @@ from swarmpy.manager.hooks.jobs import job_spec
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
+from swarmpy.manager.volumes.replica_data import gathering_notes
+from swarmpy.model import features
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceMode
@@ -306,27 +308,100 @@ async def test_a_task_waits_while_other_services_fill_its_groups_node():
 @pytest.mark.parametrize(
     ("reader", "nodes", "problem"),
     [
-        (nginx(constraints=("node.id==b",)), "b", "it cannot run on node a, which has the data"),
+        (nginx(constraints=("node.id==b",)), "", "it cannot run on node a, which has the data"),
+        (nginx(constraints=("node.id==b",), **PREFER), "b", "it cannot run on node a, which has the data"),
         (nginx(replicas=2, max_replicas=1), "ab", "its limit of 1 per node spreads its 2 replicas"),
-        (nginx(replicas=2, memory=60), "ab", "together they reserve more than node a has"),
+        (nginx(replicas=2, memory=60), "a", "together they reserve more than node a has"),
+        (user("nginx", "media", memory=80), "", "together they reserve more than node a has"),
         (nginx(constraints=("service!=app",)), "b", "its constraint service!=app keeps it away from app"),
     ],
 )
-async def test_specs_that_rule_out_one_node_run_apart_with_warnings(reader, nodes, problem):
+async def test_what_does_not_fit_beside_its_data_waits_unless_it_asks_for_a_copy(reader, nodes, problem):
     async with safe_swarm() as swarm:
-        await deploy_all(swarm, app(), reader)
+        await deploy_all(swarm, app(memory=30), reader)
         assert where(swarm, "nginx") == [nodes]
-        (apart,) = (task for task in swarm.running("nginx") if task.node_id == "b")
-        assert apart.volume_warning == "its shared volume media has its data on node a"
         (warning,) = spec_warnings(swarm.store.view(), reader, None)
-        assert problem in warning
+        if "b" in nodes:
+            (apart,) = (task for task in swarm.running("nginx") if task.node_id == "b")
+            assert apart.volume_warning == "its shared volume media has its data on node a"
+            assert problem in warning and "so they will see different files" in warning
+        else:
+            assert swarm.newest("nginx").pending_reason.startswith("waits for node a, where it shares volume media")
+            assert f"{problem}, so a task that does not fit will wait" in warning
 
 
-async def test_several_replicas_on_one_node_are_announced():
+async def test_services_that_are_created_at_once_and_do_not_fit_get_one_volume():
     async with safe_swarm() as swarm:
-        await deploy_all(swarm, nginx(), app(replicas=3))
-        (warning,) = spec_warnings(swarm.store.view(), app(replicas=3), None)
-        assert warning.startswith("all 3 replicas run on one node, because they share volume media")
+        for name in ("one", "two"):
+            await swarm.create_service(user(name, "media", memory=60))
+        await swarm.settle()
+        assert sorted(where(swarm, "one", "two")) == ["", "a"]
+
+
+async def test_writers_do_not_follow_a_new_constraint_away_from_their_shared_data():
+    async with safe_swarm() as swarm:
+        await deploy_all(swarm, nginx(), app(replicas=2), app(replicas=2, constraints=("node.id==b",)))
+        assert swarm.nodes("app") == ["a", "a"]
+        assert any("volume move media" in task.pending_reason for task in swarm.tasks("app"))
+
+
+async def test_a_replica_whose_own_data_is_elsewhere_gets_no_empty_copy_of_a_shared_volume():
+    async with safe_swarm() as swarm:
+        await start_on_c(swarm, user("worker", "queue"))
+        await deploy_all(swarm, app(), user("worker", "queue", "media"))
+        assert "(volume queue), which is apart from its other data" in swarm.newest("worker").pending_reason
+        await swarm.store.update(partial(release_claims, "worker", 0))
+        await swarm.settle()
+        assert where(swarm, "worker", "app") == ["a", "a"] and ("media", "c") not in swarm.claims()
+
+
+async def test_a_reader_that_ran_apart_before_the_upgrade_still_restarts():
+    async with three_nodes(features.LAST_LEVEL) as swarm:
+        await deploy_all(swarm, app(memory=60), nginx(memory=60))
+        await swarm.finalize()
+        await swarm.deploy(nginx(memory=60, image="v2"))
+        assert [task.spec_version for task in swarm.running("nginx")] == [2]
+
+
+def of_stack(stack, spec):
+    return replace(spec, labels={STACK_LABEL: stack})
+
+
+@pytest.mark.parametrize("away", AWAY)
+async def test_another_stacks_reader_follows_a_writer_and_does_not_hold_it(away):
+    async with safe_swarm() as swarm:
+        await start_on_c(swarm, of_stack("s", app(**PREFER)))
+        pinned = user("pinned", "media:ro", constraints=("node.id==c",))
+        await deploy_all(swarm, of_stack("t", nginx(replicas=2)), of_stack("u", pinned))
+        assert where(swarm, "nginx", "pinned") == ["cc", "c"]
+        await swarm.set_node("c", **away)
+        (node,) = swarm.nodes("app")
+        assert node != "c" and where(swarm, "nginx") == [node * 2]
+
+
+async def test_another_stacks_reader_does_not_gather_the_writers_of_a_log_volume():
+    spec = app(replicas=3)
+    mounts = (replace(spec.task.container.mounts[0], target="/var/log/app"),)
+    spec = replace(spec, task=replace(spec.task, container=replace(spec.task.container, mounts=mounts)))
+    async with safe_swarm() as swarm:
+        await deploy_all(swarm, of_stack("t", nginx()), of_stack("s", spec))
+        assert where(swarm, "app") == ["abc"]
+
+
+async def test_another_stack_cannot_abandon_the_data_of_a_stopped_writer():
+    async with safe_swarm() as swarm:
+        await deploy_all(swarm, of_stack("s", app()), of_stack("t", nginx()), of_stack("s", app(replicas=0)))
+        await swarm.set_node("a", availability=Availability.DRAIN)
+        with pytest.raises(SwarmError, match="follows the services that write to volume media"):
+            await swarm.store.update(partial(release_claims, "nginx", 0))
+
+
+async def test_several_replicas_on_one_node_get_a_note_and_no_warning():
+    async with safe_swarm() as swarm:
+        await deploy_all(swarm, app(), nginx(replicas=3))
+        assert not spec_warnings(swarm.store.view(), nginx(replicas=3), None)
+        (note,) = gathering_notes(swarm.store.view(), nginx(replicas=3), None)
+        assert note.startswith("all 3 replicas of nginx run on one node, because they share volume media")
 
 
 async def test_explain_rebalance_and_run_know_the_group():

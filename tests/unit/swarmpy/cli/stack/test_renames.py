@@ -206,8 +206,8 @@ async def test_a_renamed_stack_is_told_where_its_data_is(project):
     write(project, "data: {name: shop_data}", db=DB)
     assert "run `swarmpy stack rm shop` first" in await refusal(project, "store")
     await project.run("stack rm shop")
-    write(project, db=DB)
-    assert note in (await project.run("stack plan --resolve-image never store", status=2)).err
+    write(project, db=DB)  # a removed stack may as well be an unrelated one
+    assert "renamed" not in (await project.run("stack plan --resolve-image never store", status=2)).err
     write(project, "data: {name: shop_data}", db=DB)
     assert "renamed" not in (await project.deploy("store")).err
 

@@ -82,6 +82,60 @@ async def test_a_redis_without_a_named_volume_can_be_scaled_outside_a_stack(shop
     assert ("is a database" in await shop.run("service scale -d db=3", status=status)) == bool(status)
 
 
+SPREAD = "web: {image: web, volumes: [%s], deploy: {replicas: 2, placement: {constraints: [%s]}}, x-swarmpy: {%s}}"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "others"),
+    [
+        ("", "'data:/data'", ()),
+        ("'/srv/up:/data:ro'", "'/srv/up:/data'", ()),
+        ("", "'data:/data:ro'", ("app: {image: app, volumes: ['data:/data']}",)),
+        ("'data:/data:ro'", "'data:/data:ro'", ("app: {image: app, volumes: ['data:/data']}",)),
+    ],
+)
+async def test_a_deploy_that_would_gather_running_replicas_is_refused_with_both_edits(shop, before, after, others):
+    await prepare(shop)
+    write(shop, SPREAD % (before, "", ""))
+    await shop.run()
+    await run_on(shop, "shop_web", "ab")
+    write(shop, SPREAD % (after, "", ""), *others)
+    out = await shop.run(status=1)
+    assert "would move all its replicas to one" in out and ("`:ro`" in out) == (not others)
+    assert "`x-swarmpy.volume_affinity: none`" in out and "`node.hostname==a`" in out
+    for edit in (("", "volume_affinity: none"), ("node.hostname==a", "")):
+        write(shop, SPREAD % (after, *edit), *others)
+        await shop.run(PLAN, status=2)
+
+
+@pytest.mark.parametrize(("mount", "nodes"), [("data:/data", "aa"), ("data:/app/logs", "ab"), ("/mnt/nfs:/data", "ab")])
+async def test_a_mount_that_gathers_no_running_replicas_is_accepted(shop, mount, nodes):
+    await prepare(shop)
+    write(shop, SPREAD % ("", "", ""))
+    await shop.run()
+    await run_on(shop, "shop_web", nodes)
+    write(shop, SPREAD % (f"'{mount}'", "", ""))
+    await shop.run(f"{DEPLOY} --strict")
+
+
+async def test_the_managers_refuse_to_gather_running_replicas_for_any_client(shop):
+    await prepare(shop)
+    await shop.run(f"{CREATE} --name web --replicas 2 --mount src=site,dst=/site,ro web")
+    await run_on(shop, "web", "ab")
+    line, refusal = f"{UPDATE} --mount-add src=data,dst=/data", "service web runs on 2 nodes"
+    assert refusal in await shop.run(f"{line} web", status=1)
+    assert refusal in await shop.run(f"{CREATE} --name app --mount src=site,dst=/site app", status=1)
+    await shop.run(f"{line} --constraint-add node.hostname==a web")
+    await shop.run("service scale -d web=3")
+
+
+async def test_the_plan_says_that_a_service_follows_another_stacks_data(shop):
+    await prepare(shop)
+    await shop.run(f"{CREATE} --name blog_app --label {STACK_LABEL}=blog --mount type=bind,src=/srv/up,dst=/a app")
+    write(shop, "web: {image: web, volumes: ['/srv/up:/a:ro']}")
+    assert "waits for it (follows /srv/up)" in await shop.run(f"{PLAN} --strict", status=2)
+
+
 async def test_nested_paths_form_a_group(shop):
     await prepare(shop)
     shop.api.local_paths = {"/srv/up", "/srv/up/media"}
