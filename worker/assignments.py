@@ -90,6 +90,7 @@ class Assignment(Model, frozen=True):
     continues: str = ""
     acknowledged: tuple[str, ...] = ()
     reports_image_volumes: bool = False
+    keeps_logs_and_caches: bool = False  # COMPAT(0.11.0): set once the upgrade is finalized
     first_start_s: float = 0.0
     accepts_data: bool = False
     is_confined: bool = False
@@ -159,6 +160,7 @@ class UnresolvedAssignment:
     continues: str = ""
     acknowledged: tuple[str, ...] = ()
     reports_image_volumes: bool = False
+    keeps_logs_and_caches: bool = False  # COMPAT(0.11.0): set once the upgrade is finalized
     first_start_s: float = 0.0
     accepts_data: bool = False
     is_confined: bool = False
@@ -250,6 +252,7 @@ def _resolve_task(row: UnresolvedAssignment, known: AssignmentReferences) -> Ass
         continues=row.continues,
         acknowledged=row.acknowledged,
         reports_image_volumes=row.reports_image_volumes,
+        keeps_logs_and_caches=row.keeps_logs_and_caches,
         first_start_s=row.first_start_s,
         accepts_data=row.accepts_data,
         is_confined=row.is_confined,
@@ -297,6 +300,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         keeps_files=old.keeps_files or new.keeps_files,  # the leader stops sending this flag once the task must stop
         file_fate=new.file_fate,
         reports_image_volumes=new.reports_image_volumes,
+        keeps_logs_and_caches=new.keeps_logs_and_caches,
         version=new.version if _count_additions(new) > _count_additions(old) else old.version,
         accepts_data=old.accepts_data or new.accepts_data,
         is_confined=new.is_confined,

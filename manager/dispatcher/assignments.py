@@ -33,6 +33,7 @@ from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
+from swarmpy.manager.volumes.location import has_data_rules
 from swarmpy.model.networking.endpoints import PortHistory
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
@@ -249,6 +250,7 @@ class AssignmentTracker:
             for name, copy in required_copies(view, task, version).items():
                 fill(assigned.required_copies[name], copy)
         assigned.reports_image_volumes = version is not None and gets_image_volumes(view, version)
+        assigned.keeps_logs_and_caches = has_data_rules(view)  # COMPAT(0.11.0)
         assigned.is_confined = is_drill(view)
         # A hook's task runs at the same time as its replica, so it must not get the replica's hostname.
         if task.hostname and version is not None and not is_hook_job(version.name):

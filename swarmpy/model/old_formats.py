@@ -22,7 +22,7 @@ from swarmpy.model.cluster.node import Node, NodeAbsence
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.engines import is_temporary
 from swarmpy.model.storage.image_volumes import (
     for_one_replica,
     inherited_paths,
@@ -92,7 +92,7 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec
         return spec
     paths = set(inherited_paths(spec, legacy_volumes(deployed)))
     if spec.task.container.image != deployed.task.container.image:
-        paths = {path for path in paths if not is_scratch(path)} - uncovering_paths(spec.task)
+        paths = {path for path in paths if not is_temporary(path)} - uncovering_paths(spec.task)
     mounted = with_image_volumes(spec, paths)
     return spec if mounted is spec else replace(spec, task=for_one_replica(mounted.task, 1))
 
@@ -100,5 +100,5 @@ def keep_legacy_volumes(spec: ServiceSpec, deployed: ServiceSpec) -> ServiceSpec
 def dropped_legacy_paths(spec: ServiceSpec, before: ServiceSpec) -> list[str]:
     """Return the paths of the legacy volumes with data that `spec` lacks. They must be kept as image volumes."""
     dropped = legacy_volumes(before).keys() - legacy_volumes(spec).keys() - uncovering_paths(spec.task)
-    paths = sorted(path for path in dropped if not is_scratch(path))
+    paths = sorted(path for path in dropped if not is_temporary(path))
     return [] if with_image_volumes(spec, paths) is spec else paths

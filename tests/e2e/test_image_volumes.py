@@ -168,9 +168,17 @@ async def test_named_volume_is_reported_but_never_refilled(project):
 
 
 async def test_scratch_volume_turns_no_protection_off(project):
-    await project.deploy(1, ["/tmp", "/var/log/app"], keys="volumes: [/var/cache]")
+    await project.deploy(1, ["/tmp", "/var/log/app"], keys="volumes: [/var/tmp]")
     service = await project.service()
-    assert (service.image_volumes, service.update_policy.failure_action) == ((), FailureAction.ROLLBACK)
+    assert (service.image_volumes, service.update_policy.failure_action) == (("/var/log/app",), FailureAction.ROLLBACK)
+
+
+async def test_an_update_keeps_the_volumes_below_var_cache_and_var_log(project):
+    paths = ["/var/cache/bind", "/var/log/bind"]
+    await project.deploy(1, paths)
+    await project.sh("echo zone >/var/cache/bind/db; echo line >/var/log/bind/log")
+    await project.deploy(2, paths)
+    assert (await project.sh("cat /var/cache/bind/db /var/log/bind/log")).split() == ["zone", "line"]
 
 
 async def test_running_task_keeps_its_anonymous_volume_when_it_gets_a_name(project):

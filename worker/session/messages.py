@@ -88,6 +88,7 @@ def _row_from_proto(task: pb.AssignedTask) -> UnresolvedAssignment:
         continues=task.continues,
         acknowledged=tuple(task.acknowledged),
         reports_image_volumes=task.reports_image_volumes,
+        keeps_logs_and_caches=task.keeps_logs_and_caches,
         first_start_s=task.first_start_s,
         accepts_data=task.accepts_data,
         is_confined=task.is_confined,

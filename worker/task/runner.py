@@ -245,7 +245,8 @@ class TaskRunner:
                 self._admit(assignment)
             else:
                 before, tracked.assignment = tracked.assignment, assignment
-                if not before.reports_image_volumes or before.version is not assignment.version:
+                is_finalized = assignment.keeps_logs_and_caches > before.keeps_logs_and_caches  # COMPAT(0.11.0)
+                if is_finalized or not before.reports_image_volumes or before.version is not assignment.version:
                     self._name_image_volumes(tracked)
                 is_accepted = assignment.accepts_data and not before.accepts_data
                 if is_accepted and self._starts is not None and self._group is not None:

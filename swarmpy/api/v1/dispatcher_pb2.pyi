@@ -1121,6 +1121,7 @@ class AssignedTask(_message.Message):
     CONTINUES_FIELD_NUMBER: _builtins.int
     ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
     REPORTS_IMAGE_VOLUMES_FIELD_NUMBER: _builtins.int
+    KEEPS_LOGS_AND_CACHES_FIELD_NUMBER: _builtins.int
     FIRST_START_S_FIELD_NUMBER: _builtins.int
     IS_CONFINED_FIELD_NUMBER: _builtins.int
     ACCEPTS_DATA_FIELD_NUMBER: _builtins.int
@@ -1152,6 +1153,8 @@ class AssignedTask(_message.Message):
     """the earlier task whose container's files this task gets, if the node has them"""
     reports_image_volumes: _builtins.bool
     """the worker reports the paths that need a named volume, and waits for them"""
+    keeps_logs_and_caches: _builtins.bool
+    """COMPAT(0.11.0): those paths include the ones below /var/log and /var/cache"""
     first_start_s: _builtins.float
     """how long a first start on new data may take; 0 if it is a start like any other"""
     is_confined: _builtins.bool
@@ -1203,6 +1206,7 @@ class AssignedTask(_message.Message):
         continues: _builtins.str = ...,
         acknowledged: _abc.Iterable[_builtins.str] | None = ...,
         reports_image_volumes: _builtins.bool = ...,
+        keeps_logs_and_caches: _builtins.bool = ...,
         first_start_s: _builtins.float = ...,
         is_confined: _builtins.bool = ...,
         accepts_data: _builtins.bool = ...,
@@ -1212,7 +1216,7 @@ class AssignedTask(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["check_context", b"check_context", "health", b"health", "port_history", b"port_history", "restart", b"restart"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "acknowledged", b"acknowledged", "check_context", b"check_context", "continues", b"continues", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "file_fate", b"file_fate", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "is_confined", b"is_confined", "keeps_files", b"keeps_files", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accepts_data", b"accepts_data", "acknowledged", b"acknowledged", "check_context", b"check_context", "continues", b"continues", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "file_fate", b"file_fate", "first_start_s", b"first_start_s", "health", b"health", "hostname", b"hostname", "id", b"id", "is_confined", b"is_confined", "keeps_files", b"keeps_files", "keeps_logs_and_caches", b"keeps_logs_and_caches", "networks", b"networks", "pinned_to", b"pinned_to", "port_history", b"port_history", "reports_image_volumes", b"reports_image_volumes", "required_copies", b"required_copies", "restart", b"restart", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "withdrawn_at", b"withdrawn_at"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

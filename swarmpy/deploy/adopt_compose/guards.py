@@ -13,7 +13,7 @@ from swarmpy.errors import Problem, precondition
 from swarmpy.model.deploys.adoption import Adoption, DockerObject, Survey, SurveyQuery
 from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import MountType, Runtime
-from swarmpy.model.storage.engines import is_scratch
+from swarmpy.model.storage.engines import is_temporary
 from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
 from swarmpy.parsing.engine_paths import map_engine_path
@@ -78,7 +78,7 @@ def _anonymous_data(
         for project, service in itertools.product(projects, services):
             mounted = {normalize_path(mount.target) for mount in service.spec.task.container.mounts if mount.source}
             for path in node_survey.projects[project].anonymous.get(service.short, ()):
-                if path not in mounted and not is_scratch(path):
+                if path not in mounted and not is_temporary(path):
                     volume = volume_name(request.name, service.spec.name, path)
                     data = NewData(service, "task.container.image", volume=volume)
                     yield data, node_id, DockerObject(f"at {path}", project)

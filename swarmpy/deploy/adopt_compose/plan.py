@@ -23,7 +23,7 @@ from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.storage.engines import DATABASE_STOP_S, find_engine, is_scratch
+from swarmpy.model.storage.engines import DATABASE_STOP_S, find_engine, is_temporary
 from swarmpy.model.storage.image_volumes import can_keep_volumes, engine_volumes, volume_name
 from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
 from swarmpy.model.workload.update_defaults import is_database
@@ -239,7 +239,7 @@ class _Planner:
         self, service: StackService, slot: int, old: model.ComposeMount, volume: model.DockerVolume
     ) -> None:
         spec, what = service.spec, f"the anonymous volume at {old.target} of {service.short}"
-        if is_scratch(old.target) or spec.mode.kind.is_job:
+        if is_temporary(old.target) or spec.mode.kind.is_job:
             return
         if not can_keep_volumes(spec) or slot > max(peak_tasks(spec), 1) or not volume.is_plain:
             self._plan.warnings.append(f"{what}.{slot} is NOT copied, as no replica would keep it: give it a name")

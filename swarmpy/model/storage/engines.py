@@ -83,7 +83,8 @@ _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
 _SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
 _DATABASE_PATHS: Final = ("/var/lib/", "/data/", "/bitnami/")
 _SETTINGS_PATHS: Final = ("/etc/", "/usr/local/etc/", "/docker-entrypoint")
-_SCRATCH_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/", "/var/cache/", "/var/log/")
+_TEMPORARY_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/")
+_SCRATCH_PATHS: Final = (*_TEMPORARY_PATHS, "/var/cache/", "/var/log/")
 _SYSTEM_PATHS: Final = ("/dev/", "/proc/", "/sys/", "/var/lib/dnf/", "/var/lib/rpm/")
 _DISPOSABLE_DIRECTORIES: Final = frozenset(
     {"log", "logs", "tmp", "temp", "caches", "__pycache__", "node_modules", ".npm", ".pki", ".venv", ".next"}
@@ -92,8 +93,13 @@ _CACHE_SUFFIXES: Final = ("/cache", ".cache", "_cache", "-cache")
 _DISPOSABLE_SUFFIXES: Final = (".log", ".pid", ".pyc", ".tmp", ".cache", "-shm", "nohup.out")
 
 
+def is_temporary(path: str) -> bool:
+    """Return whether a container path is a well-known place for temporary files, and so gets no image volume."""
+    return f"{path}/".startswith(_TEMPORARY_PATHS)
+
+
 def is_scratch(path: str) -> bool:
-    """Return whether a container path is a well-known place for temporary files, so that its volume is disposable."""
+    """Return whether a container path is a well-known place for temporary files, caches or logs."""
     return f"{path}/".startswith(_SCRATCH_PATHS)
 
 

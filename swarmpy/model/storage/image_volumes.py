@@ -30,7 +30,7 @@ from swarmpy.model.spec.payloads import archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import MountType, Runtime, UpdateOrder, VolumeAffinity
-from swarmpy.model.storage.engines import is_scratch, undeclared_data_paths
+from swarmpy.model.storage.engines import is_temporary, undeclared_data_paths
 from swarmpy.model.storage.mounts import is_single_replica, normalize_path
 
 MAX_IMAGE_VOLUMES: Final = 64
@@ -73,7 +73,7 @@ def unnamed_data_paths(task: TaskSpec, image_volumes: Iterable[str], empty: Coll
     paths = {path for path, mount in mounts.items() if _is_anonymous(mount)}
     paths -= uncovering_paths(task).difference(empty, declared)
     paths |= declared.difference(mounts, archives(task.container))
-    return sorted(path for path in paths if not is_scratch(path) and "{{" not in path)
+    return sorted(path for path in paths if not is_temporary(path) and "{{" not in path)
 
 
 def uncovering_paths(task: TaskSpec) -> set[str]:

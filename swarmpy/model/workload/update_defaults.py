@@ -14,7 +14,7 @@ from swarmpy.model.networking.network import HOST
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, MountType, UpdateOrder
 from swarmpy.model.storage.engines import DATABASE_LABEL, database_versions, is_scratch, server_engine
-from swarmpy.model.storage.image_volumes import uncovering_paths
+from swarmpy.model.storage.image_volumes import is_replica_volume, uncovering_paths
 from swarmpy.model.storage.mounts import is_host_setting, normalize_path
 
 
@@ -107,7 +107,8 @@ def _is_stateless(spec: ServiceSpec) -> bool:
     ):
         path = normalize_path(mount.target)
         is_disposable = is_host_setting(mount.source) if mount.source else is_scratch(path) or path in uncovering
-        if not is_disposable:
+        # Tasks that overlap can append to the same logs, whereas BIND, for example, keeps its zones in /var/cache.
+        if not is_disposable and not (is_replica_volume(mount) and f"{path}/".startswith("/var/log/")):
             return False
     return True
 

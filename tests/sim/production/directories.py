@@ -1,7 +1,8 @@
-"""Services with data in the nodes' directories, the operations on them, and rule 40.
+"""Services with data in the nodes' directories and files, the operations on them, and rule 40.
 
 Rule 40: no task starts away from its directory's data, and a service without such data leaves a lost node. Every node
-has every path, so a task on the wrong node would start without an error.
+has every path, so a task on the wrong node would start without an error. That also holds for another stack's reader,
+and for a service whose constraint excludes the data's node.
 """
 
 from __future__ import annotations
@@ -9,7 +10,15 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL
-from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount, ServiceMode, ServiceSpec, TaskSpec
+from swarmpy.model.spec.service_spec import (
+    STACK_LABEL,
+    ContainerSpec,
+    Mount,
+    Placement,
+    ServiceMode,
+    ServiceSpec,
+    TaskSpec,
+)
 from swarmpy.model.states import Availability, MountType
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
@@ -21,14 +30,22 @@ from tests.sim.production.worker import LOCAL_DISK, Process
 DATA, UPLOADS = f"{LOCAL_DISK}db", f"{LOCAL_DISK}uploads"
 HELD = {"db": DATA, "app": UPLOADS, "cron": UPLOADS, "nginx": UPLOADS}
 FREE = {"media": "/mnt/nfs/media", "clock": "/etc/localtime", "agent": "/var/run/docker.sock"}
-_SOURCES = HELD | FREE
+NOTES = f"{LOCAL_DISK}notes.sqlite3"
+_OTHER_STACKS = {"blog": NOTES, "export": NOTES}
+"""Each of these roles is a stack of its own, and is never removed."""
+_READERS = ("nginx", "export")
+_SOURCES = HELD | FREE | _OTHER_STACKS
 _LIMIT_S = 180
+
+
+def _stack(role: str) -> str:
+    return role if role in _OTHER_STACKS else "site"
 
 
 class DirectoryObserver(TaskObserver):
     def started(self, process: Process) -> None:
         model = self._model
-        for path in {DATA, UPLOADS}.intersection(process.volumes):
+        for path in {DATA, UPLOADS, NOTES}.intersection(process.volumes):
             if (home := model.data_nodes.setdefault(path, process.node)) != process.node:
                 model.violations.append(
                     f"rule 40: {process.version.name} started on {process.node}, but {path} is on {home}"
@@ -39,9 +56,12 @@ class Directories(Actor):
     """Each service has a role, such as `db`, which it keeps when it is renamed."""
 
     async def start(self) -> None:
-        self._names = {role: f"site_{role}" for role in _SOURCES}
+        self._names = {role: f"{_stack(role)}_{role}" for role in _SOURCES}
         await self._set_availability(MANAGER, Availability.DRAIN)  # the only manager cannot be lost
-        await self._create(list(_SOURCES))
+        await self._create(first := [role for role in _SOURCES if role != "export"])
+        await self._await_serving(first)
+        await self.cluster.wait(3)
+        await self._create(["export"])
         await self._await_serving(_SOURCES)
 
     async def step(self) -> None:
@@ -67,7 +87,15 @@ class Directories(Actor):
 
     @operation(3)
     async def deploy(self) -> None:
-        await self._update(ADMIN, self._spec(self.rng.choice(list(HELD))))
+        await self._update(ADMIN, self._spec(self.rng.choice([*HELD, *_OTHER_STACKS])))
+
+    @operation(1)
+    async def add_misfit(self) -> None:
+        spec, rule = self._spec("cron"), f"node.id!={self.model.data_nodes[UPLOADS]}"
+        task = replace(spec.task, placement=Placement(constraints=(rule,)))
+        await self._call(ADMIN, "CreateService", spec=to_proto(replace(spec, name="site_misfit", task=task)))
+        await self.cluster.wait(10)
+        await self._call(ADMIN, "RemoveService", ref="site_misfit")
 
     @operation(1)
     async def stop_and_start(self) -> None:
@@ -105,12 +133,12 @@ class Directories(Actor):
 
     def _spec(self, role: str) -> ServiceSpec:
         """Return a service with a new image, as a deploy would send it."""
-        mount = Mount(MountType.BIND, _SOURCES[role], f"/{role}", read_only=role == "nginx")
+        mount = Mount(MountType.BIND, _SOURCES[role], f"/{role}", read_only=role in _READERS)
         return ServiceSpec(
             self._names[role],
-            labels={STACK_LABEL: "site"} | ({GROUP_LABEL: UPLOADS} if mount.source == UPLOADS else {}),
+            labels={STACK_LABEL: _stack(role)} | ({GROUP_LABEL: UPLOADS} if mount.source == UPLOADS else {}),
             task=TaskSpec(container=ContainerSpec(image=image(self.model.next_number()), mounts=(mount,))),
-            mode=ServiceMode(replicas=self.rng.randint(1, 3) if role in ("app", "nginx") else 1),
+            mode=ServiceMode(replicas=self.rng.randint(1, 3) if role in ("app", *_READERS) else 1),
         )
 
     async def _set_availability(self, name: str, availability: Availability) -> None:

@@ -350,11 +350,13 @@ class Worker:
 
     def _volume_report(self) -> VolumeReport:
         mounts = (mount for process in self.processes.values() for mount in local_mounts(process.version.task))
-        directories = {
-            mount.source: mount.source.startswith(LOCAL_DISK) for mount in mounts if mount.type is MountType.BIND
-        }
+        paths = {mount.source for mount in mounts if mount.type is MountType.BIND}
+        files = frozenset(path for path in paths if path.startswith(LOCAL_DISK) and path.endswith(".sqlite3"))
+        directories = {path: path.startswith(LOCAL_DISK) and path not in files for path in sorted(paths)}
         writers = tuple(DirectoryWriter(*key, task_id) for key, task_id in self.writers.items())
-        return VolumeReport(self.volumes, frozenset(self.removals), directories=directories, writers=writers)
+        return VolumeReport(
+            self.volumes, frozenset(self.removals), directories=directories, files=files, writers=writers
+        )
 
     def ensure_volume(self, name: str, **changes) -> None:
         """Create a volume if there is none, and change its record."""

@@ -16,7 +16,14 @@ import structlog
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_old_mount, find_unused_data
-from swarmpy.model.storage.engines import POSTGRES, POSTGRES_HOME, POSTGRES_OLD_DATA, UNDECLARED_PATHS, database_base
+from swarmpy.model.storage.engines import (
+    POSTGRES,
+    POSTGRES_HOME,
+    POSTGRES_OLD_DATA,
+    UNDECLARED_PATHS,
+    database_base,
+    is_scratch,
+)
 from swarmpy.model.storage.image_volumes import is_replica_volume, uncovering_paths, unnamed_data_paths, volume_name
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
 from swarmpy.model.storage.volume_transfer import replaced_name
@@ -70,7 +77,8 @@ class ImageVolumes:
         in_image = partial(self._rootfs.run_in_thread, self._rootfs.for_mounts(root))
         below = uncovering_paths(task.version.task)
         empty = [path for path in below if await in_image(partial(_has_only_placeholders, Path(path)))]
-        return tuple(unnamed_data_paths(task.version.task, image_volumes, empty))
+        paths = unnamed_data_paths(task.version.task, image_volumes, empty)
+        return tuple(path for path in paths if task.keeps_logs_and_caches or not is_scratch(path))  # COMPAT(0.11.0)
 
     async def require_names(self, task: Assignment, image: Image, root: _Root) -> None:
         """Raise MissingImageVolumesError if the leader must first give names to a task's anonymous volumes."""

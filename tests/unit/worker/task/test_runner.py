@@ -292,6 +292,13 @@ async def test_naming_of_volumes_is_repeated_after_a_restart() -> None:
         assert harness.executor.calls == ["reattach a", "name the volumes of a"]
 
 
+async def test_naming_of_volumes_is_repeated_when_an_upgrade_is_finalized() -> None:  # COMPAT(0.11.0)
+    reporting = msgspec.structs.replace(assignment(), reports_image_volumes=True)
+    async with runner_harness(record(TaskState.RUNNING, assignment=reporting), a=FOUND) as harness:
+        await harness.put(msgspec.structs.replace(reporting, keeps_logs_and_caches=True))
+        assert harness.executor.calls == ["reattach a", "name the volumes of a", "name the volumes of a"]
+
+
 async def test_naming_of_volumes_is_repeated_after_an_error() -> None:
     async with runner_harness(record(TaskState.RUNNING), a=FOUND) as harness:
         harness.executor.errors["name the volumes of"] = [SwarmError(Code.UNAVAILABLE, "containerd is restarting")]

@@ -35,7 +35,8 @@ def spec_of(keys="", image="db"):
     ("keys", "declared", "empty", "paths"),
     [
         ("volumes: [/uploads]", ["/data/"], [], ["/data", "/uploads"]),
-        ("volumes: [/var/cache/apt]", ["/tmp", "/run/db", "/var/log/db", "/tmpfiles"], [], ["/tmpfiles"]),
+        ("volumes: [/var/tmp/apt]", ["/tmp", "/run/db", "/tmpfiles"], [], ["/tmpfiles"]),
+        ("volumes: [/var/log/db]", ["/var/cache/bind"], [], ["/var/cache/bind", "/var/log/db"]),
         ("volumes: ['v:/data'], tmpfs: /cache", ["/data", "/cache"], [], []),
         ("volumes: ['.:/app', /app/node_modules, /app/media]", [], ["/app/media"], ["/app/media"]),
         ("volumes: ['.:/app', /app/data]", ["/app/data"], [], ["/app/data"]),
