@@ -553,8 +553,8 @@ def test_unit_tests_never_sleep() -> None:
 def test_users_files_are_deleted_through_one_function() -> None:
     """The other modules delete only the node's own records, scratch copies and unused snapshots."""
     others = {
-        "executor": "aborted_starts components files kept_files sent_files volume_refills",
-        "volume": "directory_swap mounts store tree user_files",
+        "executor": "aborted_starts components files kept_files volume_refills",
+        "volume": "directory_swap mounts store user_files",
         "backup": "mirror restore_path sources",
     }
     for package, names in others.items():

@@ -301,7 +301,7 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         file_fate=new.file_fate,
         reports_image_volumes=new.reports_image_volumes,
         keeps_logs_and_caches=new.keeps_logs_and_caches,
-        version=new.version if _count_additions(new) > _count_additions(old) else old.version,
+        version=_merge_version(old, new),
         accepts_data=old.accepts_data or new.accepts_data,
         is_confined=new.is_confined,
         restart=new.restart,
@@ -309,6 +309,14 @@ def _merge(old: Assignment | None, new: Assignment) -> Assignment | None:
         health=new.health,
     )
     return None if merged == old else merged
+
+
+def _merge_version(old: Assignment, new: Assignment) -> ServiceVersion:
+    """Return a task's version with the leader's later additions, and with which of its project files are outdated."""
+    gained = _count_additions(new) - _count_additions(old)
+    if gained:
+        return new.version if gained > 0 else old.version
+    return msgspec.structs.replace(old.version, sent_directories=new.version.sent_directories)
 
 
 def _count_additions(task: Assignment) -> int:

@@ -35,7 +35,7 @@ from swarmpy.manager.alerts.outages import (
 )
 from swarmpy.manager.alerts.pairs import FaultReport, pair_issues
 from swarmpy.manager.alerts.replicas import count_replicas, last_failure
-from swarmpy.manager.alerts.sent_directories import sent_directory_issues
+from swarmpy.manager.alerts.sent_directories import files_that_end_failover, lost_failover_advice
 from swarmpy.manager.alerts.server_errors import (
     for_release_errors,
     for_server_errors,
@@ -536,8 +536,9 @@ def _check_data(view: StoreView, service: Service, now: float) -> _Checks:
         yield _IssueDetails(Condition.DATA_MISSING, Severity.CRITICAL, "waits for data that is missing", missing)
     if (split := for_split_data(view, service)) is not None:
         yield _IssueDetails(Condition.DATA_SPLIT, Severity.WARNING, "has replicas that see different files", split)
-    for sent in {issue.condition: issue for issue in sent_directory_issues(view, service)}.values():
-        yield _IssueDetails(sent.condition, Severity.WARNING, sent.summary, sent.advice)
+    for file in files_that_end_failover(view, service)[:1]:
+        summary, found = "is now held to its node by a file that it wrote", lost_failover_advice(view, service, file)
+        yield _IssueDetails(Condition.FAILOVER_LOST, Severity.WARNING, summary, found)
     if (wait := service.member_wait) is not None:
         summary, found = "has an update or a drain that waits for a member", advice.for_awaited_member(service, wait)
         yield _IssueDetails(Condition.MEMBER_AWAITED, Severity.WARNING, summary, found, wait.since)

@@ -36,7 +36,6 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.DATA_SPLIT: 0.0,
     Condition.DATA_HALF_INITIALIZED: 0.0,
     Condition.FAILOVER_LOST: 0.0,
-    Condition.FILES_DIFFER: 0.0,
     Condition.UNSAVED_FILES: 0.0,
     Condition.JOB_FAILED: 0.0,
     Condition.JOB_STUCK: 3600.0,  # the run may only be slow

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 import msgspec
 
 from swarmpy.errors import precondition
-from swarmpy.manager.alerts.sent_directories import sent_directory_issues
+from swarmpy.manager.alerts.sent_directories import files_that_end_failover
 from swarmpy.manager.alerts.unsaved_files import reported_by_service, unacknowledged_paths, unacknowledged_rescues
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.operations.waits import Operations
@@ -103,7 +103,7 @@ def acknowledge_data(ref: str, reports: Mapping[str, StatsReport], tx: Transacti
 
 def _accept_sent_directories(tx: Transaction, service: Service) -> tuple[Service, list[str]]:
     """End the issues about a service's sent directories. Return the stored service, and their descriptions."""
-    if not (reported := [issue.directory for issue in sent_directory_issues(tx, service)]):
+    if not (reported := files_that_end_failover(tx, service)):
         return service, []
     directories = tuple(
         msgspec.structs.replace(directory, is_acknowledged=True) if directory in reported else directory

@@ -17,6 +17,7 @@ from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, mark_undone
 from swarmpy.manager.api.missing_services import MissingServices
 from swarmpy.manager.api.preconditions import check_version
+from swarmpy.manager.api.project_files import check_lone_rollback
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
@@ -89,6 +90,7 @@ class RollbacksApi:
             check_undo_has_effect(tx, service, spec, f"the spec of version {number}")
             description = f"version {number} of service {service.name}"
             check_restorable(tx, spec, description)
+            check_lone_rollback(tx, service, spec)
             if spec.autoscaling != entry.spec.autoscaling and (problems := validate_service(spec)):
                 raise precondition(
                     f"{description} cannot be restored with the present autoscaling: {problems[0].message}"

@@ -18,6 +18,7 @@ from swarmpy.manager.api.credentials import (
 )
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_released_routes, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
+from swarmpy.manager.api.project_files import check_file_changes
 from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
@@ -204,7 +205,8 @@ def restore_spec(
     check_ports(tx, resolved, service.id)  # before any write, since `stack rollback` then tries another service first
     _release_routes(tx, resolved, "", now_s)
     offer_routes(tx, service, resolved, specs_before_latest_deploy(tx, service.stack))
-    replaced = replace_spec(tx, with_restored_port_rules(service, restored_from), resolved, auth, now_s, restored_from)
+    guarded = with_restored_port_rules(service, restored_from)
+    replaced = replace_spec(tx, guarded, resolved, auth, now_s, restored_from, is_rollback=True)
     return replaced if spec.mode.kind.is_job else tx.update(SERVICES, _mark_rolling_back(replaced))
 
 
@@ -222,6 +224,7 @@ def _check_update(
     """Check a resolved spec against the service's present one, and return the warnings."""
     deploy_id = options.deploy_id
     check_canary_endpoints(service, spec)
+    check_file_changes(tx, service, spec)
     check_route_options(tx, spec, service.spec, in_deploy=bool(deploy_id))
     check_database_replicas(tx, service, spec)
     check_renames(tx, spec, service, deploy_id, now_s, options.empty_directories)
@@ -285,6 +288,8 @@ def replace_spec(
     now_s: float,
     restored_from: int = 0,
     source: SourceRevision | None = None,
+    *,
+    is_rollback: bool = False,
 ) -> Service:
     _check_identity(service, spec)
     spec = with_one_writer(spec)
@@ -327,7 +332,7 @@ def replace_spec(
         tx.create(SERVICE_VERSIONS, msgspec.structs.replace(version, restarts=restarts))
         # The previous update's status and rebalancing moves do not apply to this update, which reschedules all tasks.
         changed = msgspec.structs.replace(changed, spec_version=number, update_status=UpdateStatus(), moves=())
-        changed = record_sent_directories(tx, changed)
+        changed = record_sent_directories(tx, changed, is_rollback=is_rollback)
     elif spec.labels != service.spec.labels:
         _relabel(tx, changed)
     return tx.update(SERVICES, update_job_runs(tx, carry_over_replicas(service, changed), service.spec))

@@ -20,6 +20,7 @@ from swarmpy.manager.api.deploy_records import amend_deploy_record
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.preconditions import check_version
+from swarmpy.manager.api.project_files import check_lone_rollback
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import (
@@ -138,6 +139,7 @@ class ServicesApi:
             check_version(f"service {service.name}", version, service.spec_revision)
             if spec is None:
                 previous = _previous_spec(tx, service)
+                check_lone_rollback(tx, service, previous)
                 warnings[:] = [*undo_warnings(tx, service.spec, previous), *rollback_warnings(service, previous)]
                 restored = restore_spec(tx, service, previous, now_s, auth=auth)
                 amend_deploy_record(tx, service, restored.spec)

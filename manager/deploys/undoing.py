@@ -34,12 +34,11 @@ from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import FailureAction, TaskState, enum_name
+from swarmpy.model.states import FailureAction, enum_name
 from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.service import Service
-from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.template import lasting_template
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
@@ -285,12 +284,5 @@ def _has_spec(service: Service, spec: ServiceSpec) -> bool:
 def _has_started(state: DeployState, service: Service) -> bool:
     """Return whether the current version's program may have run."""
     tasks = state.view.find(TASKS, "service_id", service.id)
-    has_task = any(task.spec_version == service.spec_version and _may_have_run(task) for task in tasks)
+    has_task = any(task.spec_version == service.spec_version and task.may_have_run for task in tasks)
     return has_task or service.hook_state is not HookState.PENDING
-
-
-def _may_have_run(task: Task) -> bool:
-    """Return whether a task has started, or may have started although its node has not reported that yet."""
-    is_held = task.desired_state is TaskState.READY and task.state < TaskState.STARTING
-    is_failing_to_prepare = task.state is TaskState.PREPARING and bool(task.not_ready_reason)
-    return bool(task.node_id) and not (is_held or is_failing_to_prepare or task.state is TaskState.REJECTED)

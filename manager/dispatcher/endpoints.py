@@ -84,7 +84,7 @@ def _volume_patterns(service: Service) -> tuple[str, ...]:
     """Return the volumes that a prune must skip, because the service needs them even while it has no container."""
     all_mounts = service.effective_spec.task.container.mounts
     mounts = (mount for mount in all_mounts if mount.type is MountType.VOLUME and mount.source)
-    common = gathering_mounts(service.spec)
+    common = gathering_mounts(service.effective_spec)
     needed = (
         mount
         for mount in mounts

@@ -192,7 +192,7 @@ def _roll_back(tx: Transaction, service: Service, now: float) -> Service:
         updated_at=at,
         update_status=with_note(status, "; ".join(notes)),
     )
-    return carry_over_replicas(service, record_sent_directories(tx, restored))
+    return carry_over_replicas(service, record_sent_directories(tx, restored, is_rollback=True))
 
 
 def _spec_identity(service: Service) -> tuple[object, ...]:

@@ -102,6 +102,12 @@ def _keeps_failing_smoke_test(context: ServiceContext, task: Task) -> bool:
     return context.now >= max(since, context.excused_until) + STEADY_PROBE_S
 
 
+def _has_stale_files(context: ServiceContext, task: Task) -> bool:
+    """Return whether a task may have loaded files that a rollback has taken back, and no update is replacing it."""
+    is_stale = task.id in context.service.stale_tasks and not context.versions.is_outdated(task)
+    return is_stale and not context.is_job and not must_not_rerun(context, task)
+
+
 def _is_in_turn(context: ServiceContext, task: Task, successor: Task) -> bool:
     """Return False for an unprepared successor that may date from when the task's node was down.
 
@@ -157,6 +163,9 @@ _SMOKE_TEST_FAILED: Final = Departure(
     reason=lambda _, task: f"failed its smoke test: {task.not_ready_reason}",
     keeps_serving=lambda *_: False,
 )
+_FILES_RETURNED: Final = replace(
+    _NODE_CORDONED, applies=_has_stale_files, reason=lambda *_: "a rollback has restored its project directory"
+)
 _OUTDATED: Final = Departure(
     Urgency.IN_TURN,
     applies=lambda context, task: context.versions.is_outdated(task),
@@ -180,6 +189,7 @@ DEPARTURES: Final = (
     _NODE_FAULTY,
     _UNHEALTHY,
     _SMOKE_TEST_FAILED,
+    _FILES_RETURNED,
     _REBALANCED,
     _OUTDATED,
     _STAYS,

@@ -167,8 +167,8 @@ def _vacates_slot(before: Task | None, after: Task | None) -> bool:
 def _service_inputs(service: Service) -> object:
     """Return the fields of a service whose change requires reconciling it."""
     rollout = (service.release, service.release_request, service.analysis, service.hook_state)
-    members = (service.member_wait, service.member_override)
-    return service.spec, service.updated_at, service.runs, service.desired_replicas, rollout, members
+    slots = (service.member_wait, service.member_override, service.stale_tasks)
+    return service.spec, service.updated_at, service.runs, service.desired_replicas, rollout, slots
 
 
 def _node_inputs(node: Node) -> object:

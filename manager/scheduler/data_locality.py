@@ -148,7 +148,7 @@ def nodes_with_unclaimed_data(
     A user may have created and filled such a volume. Only the nodes with the most such volumes are returned.
     """
     service = view.get(SERVICES, version.service_id)
-    if service is None or not (is_single_replica(service.spec) or gathered_mounts(view, service.spec)):
+    if service is None or not (is_single_replica(service.spec) or gathered_mounts(view, service.effective_spec)):
         return set()
     unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))

@@ -11,7 +11,9 @@ from typing import Final
 from swarmpy.manager.policy import pending_reasons
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.scheduler.nodes import NodeInfo, TaskFootprint, task_footprint
+from swarmpy.model import features
 from swarmpy.model.cluster.constraints import SERVICE, Constraint, matches, parse, spread_key
+from swarmpy.model.cluster.version_order import version_key
 from swarmpy.model.placement.required_capabilities import (
     blocking_faults,
     explain_missing_capabilities,
@@ -124,6 +126,9 @@ def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
     """Check that the node's swarmpy is recent enough, and that the other programs which the task needs work."""
     if info.node.description.is_outdated:
         return _OUTDATED
+    is_merged = any(directory.data_volume for directory in requirements.version.sent_directories)  # COMPAT(0.11.0)
+    if is_merged and version_key(info.node.description.engine_version) <= version_key(features.LAST_RELEASE):
+        return _OUTDATED  # it would mount another volume over the data
     faults = info.node.description.program_faults
     if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):
         return None

@@ -170,7 +170,7 @@ SERVICES: Final[Table[Service]] = Table(
     Service,
     Scope.STACK,
     _BY_NAME_AND_STACK,
-    (MultiIndexDefinition("volume", lambda service: shareable_volumes(service.spec)),),
+    (MultiIndexDefinition("volume", lambda service: shareable_volumes(service.with_volumes(service.spec))),),
 )
 SERVICE_VERSIONS: Final[Table[ServiceVersion]] = Table(
     4,

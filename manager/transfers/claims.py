@@ -78,7 +78,7 @@ def strays(view: StoreView, transfer: VolumeTransfer) -> set[Slot]:
     def belongs(slot: Slot, service: Service) -> bool:
         group = group_of_service(view, service)
         is_member = group is not None and not group.shared.isdisjoint(transfer.volumes)
-        follows_data = bool(shareable_volumes(service.spec))
+        follows_data = bool(shareable_volumes(service.effective_spec))
         return follows_data and (is_member or slot in sharers) and all(can_run_on(service.spec, node) for node in nodes)
 
     return {

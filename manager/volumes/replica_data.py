@@ -51,7 +51,7 @@ def is_spread(view: StoreView, spec: ServiceSpec) -> bool:
 
 def split_data(view: StoreView, service: Service) -> list[VolumeClaim]:
     """Return a claim for each node on which running replicas write to their own copy of one common mount."""
-    sources = common_mounts(service.spec, local_directories(view, service.spec))
+    sources = common_mounts(service.effective_spec, local_directories(view, service.spec))
     if not sources:
         return []
     placed = {(task.slot, task.node_id) for task in view.find(TASKS, "service_id", service.id) if task.is_wanted}

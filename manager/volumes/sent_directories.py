@@ -11,54 +11,145 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import CLUSTERS, NODES, SECRETS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import (
+    CLUSTERS,
+    NODES,
+    PAYLOADS,
+    SECRETS,
+    SERVICE_VERSIONS,
+    SERVICES,
+    STACK_DEPLOYS,
+    TASKS,
+)
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.location import claims_by
+from swarmpy.model import features
+from swarmpy.model.deploys.deploy_run import DeployPhase
+from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, WRITABLE_ARCHIVE, archives, split_payload_id
-from swarmpy.model.spec.service_spec import FileReference
+from swarmpy.model.spec.service_spec import FileReference, TaskSpec
 from swarmpy.model.states import TaskState, VolumeAffinity
 from swarmpy.model.storage.mounts import is_single_replica, local_mounts
-from swarmpy.model.storage.sent_directories import ROOT_LABEL, SentDirectory, is_within, with_sent_volumes
+from swarmpy.model.storage.sent_directories import (
+    ROOT_LABEL,
+    SentDirectory,
+    is_within,
+    merged_volumes,
+    with_sent_volumes,
+)
 from swarmpy.model.storage.unsaved_files import MAX_PATH_LENGTH
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.storage.volume_copy import VolumeReport
+from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.project_files import MountedFiles, mounted_files_of
 from swarmpy.model.workload.service import Service, ServiceVersion, version_id
 from swarmpy.model.workload.task import Task
+from swarmpy.security.sealing import unseal
+from swarmpy.util.archive.file_tree import is_directory_archive
 
 
 def record_sent_directories(
-    tx: Transaction, service: Service, reports: Mapping[str, VolumeReport] | None = None
+    tx: Transaction, service: Service, reports: Mapping[str, VolumeReport] | None = None, *, is_rollback: bool = False
 ) -> Service:
     """Update the sent directories of a service's versions in use, and return the service for the caller to store.
 
     Args:
         reports: the volumes of the connected nodes, by node id.
+        is_rollback: the current version is new, and restores an earlier one.
     """
     if not service.sent_directories and not archives(service.spec.task.container):
         return service
     tasks = [task for task in tx.find(TASKS, "service_id", service.id) if task.is_wanted]
-    current_id = version_id(service.id, service.spec_version)
+    earlier = {task.spec_version for task in tasks} | {service.release.stable_version}
+    numbers = (service.spec_version, *sorted(earlier - {service.spec_version}))
     known = {(directory.target, directory.root): directory for directory in service.sent_directories}
-    recorded = service.sent_directories
-    for key in (*sorted({task.service_version_id for task in tasks} - {current_id}), current_id):
-        if (version := tx.get(SERVICE_VERSIONS, key)) is None:
-            continue
-        described = tuple(_describe(tx, service, version))
-        recorded = tuple(
-            _with_data(tx, service, tasks, directory, known.get((directory.target, directory.root)), reports or {})
+    recorded, merged, returned = service.sent_directories, list[MountedFiles](), set[int]()
+    for version in filter(None, (tx.get(SERVICE_VERSIONS, version_id(service.id, number)) for number in numbers)):
+        described = tuple(_describe(tx, service, version, is_rollback=is_rollback))
+        if version.number == service.spec_version:
+            merged = _files_to_merge(tx, service, list(mounted_files_of(version.task, described)))
+        if cluster_level(tx) >= features.DATA_RULES:  # COMPAT(0.11.0)
+            described = tuple(_with_outdated(version.task, directory, merged) for directory in described)
+        were_outdated = {directory.target for directory in version.sent_directories if directory.is_outdated}
+        with_data = tuple(
+            _with_data(tx, service, version, directory, known.get((directory.target, directory.root)), reports or {})
             for directory in described
         )
-        task = with_sent_volumes(version.task, service.stack, recorded)
+        if any(found.is_held and not found.is_outdated and found.target in were_outdated for found in with_data):
+            returned.add(version.number)
+        recorded = with_data if version.number == service.spec_version else recorded
+        task = with_sent_volumes(version.task, service.stack, with_data)
         if (described, task) != (version.sent_directories, version.task):
             tx.update(SERVICE_VERSIONS, replace(version, sent_directories=described, task=task))
-    return replace(service, sent_directories=recorded)
+    if returned and _has_merged_nothing(tx, service):
+        returned.clear()
+    stale = (task.id for task in tasks if task.spec_version in returned or task.id in service.stale_tasks)
+    return replace(service, sent_directories=recorded, stale_tasks=tuple(sorted(stale)))
 
 
-def _describe(view: StoreView, service: Service, version: ServiceVersion) -> Iterator[SentDirectory]:
-    """Yield a version's sent directories. Their roots and modification times do not change once they are set."""
+def _stack_services(view: StoreView, service: Service) -> Iterator[Service]:
+    return (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack)
+
+
+def other_files(view: StoreView, service: Service) -> Iterator[tuple[Service, MountedFiles]]:
+    """Yield the stack's other services with the files that they keep in its volumes."""
+    for other in _stack_services(view, service):
+        for files in mounted_files_of(other.spec.task, other.sent_directories):
+            if other.id != service.id and not is_helper(other.name):
+                yield other, _ranked(view, other, files)
+
+
+def _ranked(view: StoreView, service: Service, files: MountedFiles) -> MountedFiles:
+    """Rank a failed deploy's files last if their service is new or a job, which no rollback changes."""
+    if service.spec_version > 1 and not service.spec.mode.is_one_off:
+        return files
+    for deploy in view.find(STACK_DEPLOYS, "stack", service.stack):
+        is_applying = deploy.is_active and deploy.run is not None and deploy.run.phase is DeployPhase.APPLYING
+        is_kept = (is_applying or deploy.result is DeployResult.SUCCEEDED) and not deploy.is_undone
+        if is_kept and deploy.number >= files.directory.deploy:
+            return files
+    return files._replace(directory=replace(files.directory, deploy=0, is_undone=True))
+
+
+def _files_to_merge(view: StoreView, service: Service, current: Sequence[MountedFiles]) -> list[MountedFiles]:
+    """Return those files of a service's current version that its volumes are meant to have."""
+    others = [files for _, files in other_files(view, service)] if current else []
+    return [files for files in current if not any(map(_ranked(view, service, files).yields_to, others))]
+
+
+def _with_outdated(task: TaskSpec, directory: SentDirectory, merged: Sequence[MountedFiles]) -> SentDirectory:
+    wanted = {files.payloads for files in merged}
+    is_outdated = any(files.payloads not in wanted for files in mounted_files_of(task, [directory]))
+    return replace(directory, is_outdated=is_outdated)
+
+
+def _has_merged_nothing(view: StoreView, service: Service) -> bool:
+    """Return whether the stack's latest deploy is known to have failed before any task could merge its files."""
+    latest = _deploy_number(view, service)
+    tasks = [
+        task
+        for other in _stack_services(view, service)
+        for task in view.find(TASKS, "service_id", other.id)
+        if (version := view.get(SERVICE_VERSIONS, task.service_version_id))
+        and any(found.deploy == latest and not found.is_undone for found in version.sent_directories)
+    ]
+    return bool(tasks) and not any(task.may_have_run for task in tasks)
+
+
+def _deploy_number(view: StoreView, service: Service) -> int:
+    deploys = view.find(STACK_DEPLOYS, "stack", service.stack)
+    return max((deploy.number for deploy in deploys if not deploy.is_staging), default=0)
+
+
+def _describe(
+    view: StoreView, service: Service, version: ServiceVersion, *, is_rollback: bool
+) -> Iterator[SentDirectory]:
+    """Yield a version's sent directories. Their roots, deploys and times do not change once they are set."""
     known = {directory.target: directory for directory in version.sent_directories}
+    volumes = merged_volumes(version.task.container)
     for target, parts in archives(version.task.container).items():
         secret = view.get(SECRETS, split_payload_id(parts[0].payload)[0])
         labels = secret.spec.labels if secret is not None else {}
@@ -68,25 +159,51 @@ def _describe(view: StoreView, service: Service, version: ServiceVersion) -> Ite
             read_only=parts[0].mode != WRITABLE_ARCHIVE,
             modified_at=_modification_time(view, service, version, parts),
         )
-        if held := next((old for old in service.sent_directories if old.is_held and old.target == target), None):
-            # The directory or the stack file may have moved. Another volume would hide the data.
-            directory = directory if directory.root else replace(directory, path=held.path, root=held.root)
-        if not directory.root and service.stack:
-            directory = replace(directory, root=_choose_root(view, service, directory, labels.get(ROOT_LABEL, "")))
+        if mount := volumes.get(target):
+            root = mount.labels[PROJECT_PATH_LABEL]
+            path = "/".join(filter(None, (root, mount.options.get("subpath"))))
+            directory = replace(directory, path=path, root=root, data_volume=mount.source)
+        elif not directory.root and service.stack:
+            directory = _with_root(view, service, directory, labels.get(ROOT_LABEL, ""))
+        if target not in known and directory.root and cluster_level(view) >= features.DATA_RULES:  # COMPAT(0.11.0)
+            directory = _with_deploy(view, service, version, directory, is_rollback=is_rollback)
         yield directory
 
 
-def _choose_root(view: StoreView, service: Service, directory: SentDirectory, outer: str) -> str:
-    """Return the path whose volume keeps a directory. `outer` is the writable directory that the client found above it.
+def _with_deploy(
+    view: StoreView, service: Service, version: ServiceVersion, directory: SentDirectory, *, is_rollback: bool
+) -> SentDirectory:
+    """Return the directory of a new version, with the deploy that has last changed its files."""
+    (files,) = mounted_files_of(version.task, [directory])
+    previous = view.get(SERVICE_VERSIONS, version_id(service.id, version.number - 1))
+    if previous is None:  # such as the job of `service run`, which has the files of another service
+        earlier = [other for _, other in other_files(view, service) if other.payloads == files.payloads]
+    else:
+        earlier = [old for old in mounted_files_of(previous.task, previous.sent_directories) if old.overlaps(files)]
+    if same := next((old.directory for old in earlier if old.payloads == files.payloads), None):
+        return replace(directory, deploy=same.deploy, is_undone=same.is_undone)
+    if is_rollback and earlier:
+        return replace(directory, deploy=max(old.directory.deploy for old in earlier), is_undone=True)
+    return replace(directory, deploy=_deploy_number(view, service))
+
+
+def _with_root(view: StoreView, service: Service, directory: SentDirectory, outer: str) -> SentDirectory:
+    """Return a directory with the path whose volume keeps it. `outer` is the writable one that the client found above.
 
     A path stays in the volume in which the stack has it, since another one would lack its data.
     """
-    others = (service, *view.find(SERVICES, "stack", service.stack))
-    written = [known for other in others for known in other.sent_directories if known.root and not known.read_only]
+    old = next((old for old in service.sent_directories if old.target == directory.target), None)
+    if old is not None and directory.read_only and not outer and not (old.read_only and old.root):
+        return directory  # it has got `:ro`, and so may the stack's other mounts, later in this deploy
+    if old is not None and old.is_held and not old.data_volume and (outer or not directory.read_only):
+        return replace(directory, path=old.path, root=old.root)  # the directory or the stack file may have moved
+    others = (known for other in (service, *_stack_services(view, service)) for known in other.sent_directories)
+    written = [known for known in others if known.root and not known.read_only and not known.data_volume]
     for path in (directory.path, outer) if is_within(directory.path, outer) else (directory.path,):
         if root := next((known.root for known in written if known.path == path), ""):
-            return root
-    return outer if is_within(directory.path, outer) else "" if directory.read_only else directory.path
+            return replace(directory, root=root)
+    root = outer if is_within(directory.path, outer) else "" if directory.read_only else directory.path
+    return replace(directory, root=root)
 
 
 def _modification_time(
@@ -110,66 +227,58 @@ def _modification_time(
 def _with_data(
     view: StoreView,
     service: Service,
-    tasks: Sequence[Task],
+    version: ServiceVersion,
     directory: SentDirectory,
     known: SentDirectory | None,
     reports: Mapping[str, VolumeReport],
 ) -> SentDirectory:
-    """Return a directory with the nodes that have data in it, and with whether the service mounts its volume."""
-    spec = service.spec
-    if not directory.root or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
+    """Return a directory with the nodes on which tasks have written there, and with whether it is data."""
+    if not directory.root:
         return directory
-    volume, known = directory.volume(service.stack), known or directory
+    spec, volume, known = service.spec, directory.volume(service.stack), known or directory
     written = {key: path for key, path in known.written.items() if key not in reports and view.get(NODES, key)}
     for node_id, report in reports.items():
         found = report.copies[volume].written if volume in report.copies else ()
         paths = (directory.path_in_task(path.removeprefix("/")) for path in found)
         if path := next((path for path in paths if path and path.isprintable()), ""):
             written[node_id] = known.written.get(node_id, path[: 2 * MAX_PATH_LENGTH])
-    nodes = {task.node_id for task in tasks}
-    is_with_data = len(nodes) == 1 and nodes <= written.keys()
-    if not is_with_data and not known.is_held and directory.path == directory.root:
-        # A new service, also after `stack rm`, starts where the data is.
-        claimed = {claim.node_id for claim in claims_by(view, "volume", volume) if claim.has_data}
-        is_with_data = bool(claimed) and not nodes and not service.sent_directories
-    # A backup policy can have no other purpose, and a restore needs the mount before the volume has data.
+    # A backup policy can have no other purpose, and a restore needs the mount before the file has been changed.
     is_backed_up = spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not local_mounts(spec.task)
-    is_with_data |= is_backed_up and is_single_replica(spec) and not directory.read_only
-    is_held = known.is_held or (is_with_data and not spec.mode.kind.is_global)
-    is_acknowledged = known.is_acknowledged and is_held == known.is_held
-    return replace(directory, written=written, is_held=is_held, is_acknowledged=is_acknowledged)
+    is_held = (
+        known.is_held
+        or bool(written)
+        or (is_backed_up and is_single_replica(spec) and not directory.read_only)
+        or (not service.sent_directories and any(claim.has_data for claim in claims_by(view, "volume", volume)))
+        or _is_directory(view, archives(version.task.container)[directory.target][0].payload)
+    )
+    return replace(directory, written=written, is_held=is_held, is_acknowledged=known.is_acknowledged)
+
+
+def _is_directory(view: StoreView, payload: str) -> bool:
+    row, former = view.get(SECRETS, split_payload_id(payload)[0]), view.get(PAYLOADS, payload)
+    sealed = row.spec.data if row is not None and row.payload == payload else former.data if former else b""
+    return bool(sealed) and is_directory_archive(unseal(get_cluster(view).data_key, payload, sealed) or b"")
 
 
 def preferred_nodes(view: StoreView, version: ServiceVersion, task: Task) -> set[str]:
-    """Return the nodes on which a task would see what other tasks have written in its sent directories.
-
-    Its predecessor may be writing a file that no node has reported yet. A single replica's first task joins the other
-    services that mount the directory.
-    """
+    """Return the node of a task's predecessor, which may have changed a project file since the node's last report."""
     service = view.get(SERVICES, version.service_id)
-    roots = {directory.root for directory in version.sent_directories if directory.root}
-    if service is None or not roots or task.pinned_to or version.task.placement.volume_affinity is VolumeAffinity.NONE:
+    if service is None or task.pinned_to or version.task.placement.volume_affinity is VolumeAffinity.NONE:
         return set()
-    earlier = [other for other in view.find(TASKS, "slot", task.slot_key) if other.node_id]
-    if earlier and not service.spec.mode.kind.is_job:
-        last = max(earlier, key=lambda other: other.created_at)
-        # Of the replicas on one node, only the first stays, so that an update still spreads the others.
-        neighbors = (other for other in view.find(TASKS, "service_id", service.id) if other.node_id == last.node_id)
-        is_spare = any(other.is_wanted and other.slot < task.slot for other in neighbors)
-        is_moved = any(move.slot == task.slot for move in service.moves)
-        return set() if is_spare or is_moved or last.state is TaskState.REJECTED else {last.node_id}
-    if not is_single_replica(service.spec):
+    if service.spec.mode.kind.is_job or not any(directory.root for directory in version.sent_directories):
         return set()
-    with_data, with_tasks = set[str](), set[str]()
-    for other in view.find(SERVICES, "stack", service.stack):
-        for directory in (directory for directory in other.sent_directories if directory.root in roots):
-            with_data.update(directory.written)
-            with_tasks.update(peer.node_id for peer in view.find(TASKS, "service_id", other.id) if peer.is_wanted)
-    return with_data or with_tasks - {""}
+    earlier = (other for other in view.find(TASKS, "slot", task.slot_key) if other.node_id)
+    if (last := max(earlier, key=lambda other: other.created_at, default=None)) is None:
+        return set()
+    # Of the replicas on one node, only the first stays, so that an update still spreads the others.
+    neighbors = (other for other in view.find(TASKS, "service_id", service.id) if other.node_id == last.node_id)
+    is_spare = any(other.is_wanted and other.slot < task.slot for other in neighbors)
+    is_moved = any(move.slot == task.slot for move in service.moves)
+    return set() if is_spare or is_moved or last.state is TaskState.REJECTED else {last.node_id}
 
 
 class SentDirectoryRecorder:
-    """The control loop that keeps `Service.sent_directories` in step with the nodes' volume reports."""
+    """The control loop that keeps `Service.sent_directories` in step with volume reports and the stack's changes."""
 
     def __init__(self, store: Store, reports: Mapping[str, VolumeReport]) -> None:
         self._store, self._reports = store, reports
@@ -182,7 +291,7 @@ class SentDirectoryRecorder:
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
-            tables = (CLUSTERS, NODES, SERVICES, TASKS)
+            tables = (CLUSTERS, NODES, SERVICES, STACK_DEPLOYS)
             group.create_task(keep_watching("sent directories", self._store, self._handle_commits, *tables))
             while True:
                 await self._has_work.wait()
@@ -198,14 +307,19 @@ class SentDirectoryRecorder:
     def _handle_commit(self, commit: Commit) -> None:
         if any(commit.changes_to(CLUSTERS)) or any(change.after is None for change in commit.changes_to(NODES)):
             self._queue_all()
-        view = self._store.view()
+        stacks = set[str]()
         for change in commit.changes_to(SERVICES):
-            if change.after is not None and change.after.sent_directories:
+            before, after = (service.sent_directories if service else () for service in (change.before, change.after))
+            if after:
                 self._queue(change.id)
-        for service_id in {change.after.service_id for change in commit.changes_to(TASKS) if change.after is not None}:
-            service = view.get(SERVICES, service_id)
-            if service and any(directory.written and not directory.is_held for directory in service.sent_directories):
-                self._queue(service_id)
+            if before != after and any(directory.root for directory in (*before, *after)):
+                stacks.update(service.stack for service in (change.before, change.after) if service)
+        for deploy in commit.changes_to(STACK_DEPLOYS):
+            if deploy.after is not None and (deploy.before is None or _fate(deploy.before) != _fate(deploy.after)):
+                stacks.add(deploy.after.stack)
+        for service in (service for stack in stacks for service in self._store.view().find(SERVICES, "stack", stack)):
+            if any(directory.root for directory in service.sent_directories):
+                self._queue(service.id)
 
     def _queue_all(self) -> None:
         for service in self._store.view().all(SERVICES):
@@ -220,6 +334,10 @@ class SentDirectoryRecorder:
         service = tx.get(SERVICES, service_id)
         if service is not None and (recorded := record_sent_directories(tx, service, self._reports)) != service:
             tx.update(SERVICES, recorded)
+
+
+def _fate(deploy: StackDeploy) -> object:
+    return deploy.run and deploy.run.phase, deploy.result, deploy.is_undone
 
 
 def _written(report: VolumeReport) -> dict[str, tuple[str, ...]]:

@@ -16,7 +16,7 @@ from scripts.cluster.polling import until
 from swarmpy.model import features
 from swarmpy.model.storage.sent_directories import SentDirectory
 from swarmpy.security.recovery_key import new_recovery_key
-from tests.e2e.test_upgrade import start_on
+from tests.e2e.test_upgrade import sources_of, start_on
 from tests.support.builders import commit_all
 from tests.support.laptop import DEPLOY, IMAGE, laptop, swarm_with_user_port
 from tests.support.projects import write_files
@@ -59,6 +59,10 @@ def shell(swarm, task, script):
     return done.stdout
 
 
+async def issues_of(swarm, *names):
+    return [found for found in await swarm.client.cluster.issues() if found.name in names]
+
+
 async def issue(swarm, name, condition):
     async def find():
         return [one for one in await swarm.client.cluster.issues() if (one.name, one.condition) == (name, condition)]
@@ -87,8 +91,7 @@ async def test_uploads_and_settings_stay_with_a_replica_and_its_web_server(swarm
     php, *_ = await seen()
     shell(swarm, php, "printf photo >/www/public/upload; printf saved >/config/app.cfg; printf edited >/www/code")
     assert (await seen())[1:] == ("1photosaved", "1photo")
-    held = await issue(swarm, "blog_php", "failover_lost")
-    assert re.search("/www/|/config/app.cfg", held.cause) and "volume_affinity: none" in held.fix
+    assert await issues_of(swarm, "blog_php", "blog_nginx") == []
 
     os.kill(php.status.pid, signal.SIGKILL)
     php, *found = await seen(php)
@@ -117,58 +120,79 @@ async def test_uploads_and_settings_stay_with_a_replica_and_its_web_server(swarm
     assert [one for node in swarm.nodes for one in await node.client.volumes.list() if "blog" in one.name] == []
 
 
-async def test_replicas_without_data_stay_spread_and_agree_on_times(swarm, tmp_path):
-    script = "mkdir -p logs; date >>logs/out; date >key; touch /ready; exec sleep 1000"
-    web = {"volumes": [".:/app", "./static:/static:ro", "./conf:/conf:ro"], "working_dir": "/app"}
-    web |= {"command": ["sh", "-c", script], "healthcheck": {"test": "test -e /ready", "interval": "100ms"}}
-    web["deploy"] = SERVICE["deploy"] | {"replicas": 2, "update_config": FAST | {"order": "start-first"}}
-    files, run = await project(swarm, tmp_path, {"web": web}, {"code": "1", "static/a": "1", "conf/a": "1"})
-    (files / "conf/a").unlink()
-    commit_all(files)
-    write_files(files, {"conf/a": "1"})
+async def test_replicas_with_read_only_directories_and_an_unchanged_file_stay_spread(swarm, tmp_path):
+    web = {"volumes": ["./app.cfg:/app.cfg", "./static:/static:ro", "./conf:/conf:ro"]}
+    web["deploy"] = SERVICE["deploy"] | {"replicas": 3, "update_config": FAST | {"order": "start-first"}}
+    files, run = await project(swarm, tmp_path, {"web": web}, {"app.cfg": "1", "static/a": "1", "conf/a": "1"})
 
     async def times():
-        tasks = await swarm.running("shop_web", 2)
+        tasks = await swarm.running("shop_web", 3)
         assert len({task.node_id for task in tasks}) == 2
-        (found,) = {shell(swarm, task, "stat -c %Y /app/code /static/a /conf/a") for task in tasks}
+        (found,) = {shell(swarm, task, "stat -c %Y /app.cfg /static/a /conf/a") for task in tasks}
         return [int(line) for line in found.split()]
 
     await run(f"{DEPLOY} compose.yaml shop")
     first = await times()
     await run("service restart shop_web")
     assert await times() == first
-    write_files(files, {"code": "2", "conf/a": "2"})
+    write_files(files, {"app.cfg": "2", "conf/a": "2"})
     await run(f"{DEPLOY} compose.yaml shop")
     second = await times()
     assert second[0] > first[0] and second[1] == first[1] and second[2] > first[2]
-    assert [one for one in await swarm.client.cluster.issues() if one.name == "shop_web"] == []
+    assert await issues_of(swarm, "shop_web") == []
 
-    shell(swarm, (await swarm.running("shop_web", 2))[0], "date >/app/upload")
-    assert "/app/upload" in (await issue(swarm, "shop_web", "files_differ")).cause
-    await run("service acknowledge shop_web")
-    assert [one for one in await swarm.client.cluster.issues() if one.name == "shop_web"] == []
+    shell(swarm, (await swarm.running("shop_web", 3))[0], "date >/app.cfg")
+    await issue(swarm, "shop_web", "data_split")
     await run("stack rm --volumes --yes shop")
 
 
-async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(swarm, tmp_path):
+async def test_a_failed_deploy_takes_its_files_back_and_restarts_the_tasks_that_saw_them(swarm, tmp_path):
+    load = ["sh", "-c", "cp /app/code /loaded; exec sleep 1000"]
+    web = {"volumes": [".:/app"], "command": load, "deploy": SERVICE["deploy"] | {"replicas": 2}}
+    web["x-swarmpy"] = {"before_update": {"command": ["grep", "-q", "good", "/app/code"]}}
+    worker = {"volumes": [".:/app"], "command": load, "depends_on": ["web"]}
+    files, run = await project(swarm, tmp_path, {"web": web, "worker": worker}, {"code": "good 1"})
+
+    async def tasks():
+        return [*await swarm.running("site_web", 2), *await swarm.running("site_worker", 1)]
+
+    await run(f"{DEPLOY} compose.yaml site")
+    before = await tasks()
+    shell(swarm, before[0], "mkdir /app/media; printf photo >/app/media/upload")
+    assert {shell(swarm, task, "cat /app/media/upload") for task in before} == {"photo"}
+    write_files(files, {"code": "bad"})
+    await run(f"{DEPLOY} compose.yaml site", status=1)
+
+    async def restarted():
+        found = await tasks()
+        return found if {task.id for task in found}.isdisjoint(task.id for task in before) else None
+
+    after = await until(restarted, what="the tasks have restarted")
+    assert {shell(swarm, task, "cat /app/code /app/media/upload") for task in after} == {"good 1photo"}
+
+    stack = json.loads((files / "compose.yaml").read_text()) | {"volumes": {"media": {}}}
+    for service in stack["services"].values():
+        service["volumes"].append("media:/app/media")
+    write_files(files, {"code": "good 2", "compose.yaml": json.dumps(stack)})
+    await run(f"{DEPLOY} compose.yaml site")
+    assert {shell(swarm, task, "cat /loaded /app/media/upload") for task in await tasks()} == {"good 2photo"}
+    await run("stack rm --volumes --yes site")
+
+
+async def test_a_canary_has_its_own_single_file_and_an_abort_keeps_later_changes(swarm, tmp_path):
     node = swarm.nodes[1]
-    web = {"volumes": ["./site:/www"], "x-swarmpy": {"update": {"canary": 1}}}
+    web = {"volumes": ["./app.cfg:/app.cfg"], "x-swarmpy": {"update": {"canary": 1}}}
     web["deploy"] = SERVICE["deploy"] | {"placement": {"constraints": ["node.role==worker"]}}
-    files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1"})
+    files, run = await project(swarm, tmp_path, {"web": web}, {"app.cfg": "1"})
     await run(f"{DEPLOY} compose.yaml news")
     (old,) = await swarm.running("news_web", 1)
-    shell(swarm, old, "printf a >/www/upload-a")
-    write_files(files, {"site/page": "2"})
+    write_files(files, {"app.cfg": "2"})
     await run(f"{DEPLOY} compose.yaml news -d")
     (canary,) = (task for task in await swarm.running("news_web", 2) if task.id != old.id)
-    shell(swarm, old, "printf b >/www/upload-b")
-    shell(swarm, canary, "printf c >/www/upload-c")
-
-    def seen():
-        return [shell(swarm, task, "cat /www/*") for task in (old, canary)] == ["1abc", "2abc"]
-
-    await until(seen, what="each version has its page and all uploads")
+    assert [shell(swarm, task, "cat /app.cfg") for task in (old, canary)] == ["1", "2"]
     await run("service abort news_web")
+    assert [task.id for task in await swarm.running("news_web", 1)] == [old.id]
+    shell(swarm, old, "printf saved >/app.cfg")
     node.power_off()
     node.start()
     await node.ready()
@@ -177,7 +201,7 @@ async def test_a_canary_shares_uploads_with_the_old_version_also_after_a_reboot(
         return [task for task in await swarm.running("news_web", 1) if task.id not in (old.id, canary.id)]
 
     (task,) = await until(restarted, what="the replica has restarted")
-    assert shell(swarm, task, "cat /www/*") == "1abc"
+    assert shell(swarm, task, "cat /app.cfg") == "saved"
 
 
 @pytest.mark.needs("restic")
@@ -202,27 +226,40 @@ async def test_a_backup_restores_uploads_and_settings(swarm, tmp_path):
     assert shell(swarm, task, "cat /www/*") == "2savedphoto"
 
 
-async def test_the_first_deploy_after_an_upgrade_keeps_what_a_running_task_wrote(tmp_path, monkeypatch):
+@pytest.mark.needs("git-history")
+async def test_an_upgrade_and_its_rollback_keep_what_tasks_wrote(tmp_path, tmp_path_factory, monkeypatch):
     monkeypatch.setenv(features.LEVEL_ENV_VAR, str(features.LAST_LEVEL))
+    last_release = sources_of(features.LAST_RELEASE, tmp_path_factory)
     async with swarm_with_user_port(1) as swarm:
+        await start_on(swarm.manager, last_release)
         web = {"volumes": ["./site:/www", "./app.cfg:/app.cfg"]}
         files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1", "app.cfg": "default"})
         await run(f"{DEPLOY} compose.yaml shop")
         (task,) = await swarm.running("shop_web", 1)
+
+        async def is_held(expected):
+            directories = (await swarm.client.services.get("shop_web")).service.sent_directories
+            return {directory.target for directory in directories if directory.is_held} == expected
+
+        await start_on(swarm.manager, ROOT)
+        await until(lambda: is_held({"/www"}), what="the directory is data")
         shell(swarm, task, "printf a >/www/upload-a; printf saved >/app.cfg")
+        await until(lambda: is_held({"/www", "/app.cfg"}), what="the changed file is data")
+        assert [found.id for found in await swarm.running("shop_web", 1)] == [task.id]
+        await run("service update --force shop_web")
+
+        await start_on(swarm.manager, last_release)
+        write_files(files, {"site/page": "2"})
+        await run(f"{DEPLOY} compose.yaml shop")
+        (task,) = await swarm.running("shop_web", 1)
+        assert shell(swarm, task, "cat /www/* /app.cfg") == "2asaved"
 
         del swarm.manager.environ[features.LEVEL_ENV_VAR]
         await start_on(swarm.manager, ROOT)
-
-        async def is_held():
-            directories = (await swarm.client.services.get("shop_web")).service.sent_directories
-            return [directory.is_held for directory in directories] == [True, True]
-
-        await until(is_held, what="the task's copies are in volumes")
         await run(f"{DEPLOY} compose.yaml shop")
-        assert [one.id for one in await swarm.running("shop_web", 1)] == [task.id]
+        assert [found.id for found in await swarm.running("shop_web", 1)] == [task.id]
         shell(swarm, task, "printf b >/www/upload-b")
-        write_files(files, {"site/page": "2"})
+        write_files(files, {"site/page": "3"})
         assert "rescued" not in await run(f"{DEPLOY} compose.yaml shop")
-        assert shell(swarm, (await swarm.running("shop_web", 1))[0], "cat /www/* /app.cfg") == "2absaved"
+        assert shell(swarm, (await swarm.running("shop_web", 1))[0], "cat /www/* /app.cfg") == "3absaved"
         assert [volume for volume in await swarm.client.volumes.list() if "rescued" in volume.name] == []

@@ -1,18 +1,23 @@
-"""No merge, crash or rollback loses a file that a task has written in a sent directory."""
+"""A writable project directory behaves like a bind mount in which each deploy runs `git pull`."""
 
+import contextlib
+import errno
+import fcntl
 import itertools
 import shutil
+import sqlite3
 import stat
 import tempfile
 from hashlib import sha256
 from pathlib import Path
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from swarmpy.worker.volume.sent.merge import DIRECTORY, Content, ProjectFile, plan_merge
-from tests.support.sent_volume import SentNode, read_files
+from tests.support.sent_volume import Killed, SentNode, failing_write, read_files
 
 PATHS = st.sampled_from(["a", "b", "app.db", "d", "d/a", "d/app.db", "d/e/a"])
 
@@ -70,98 +75,127 @@ def test_a_merge_keeps_or_rescues_every_change(old_files, new_files, found_files
             assert merged.get(path) is None
 
 
-class SentDirectoryMachine(RuleBasedStateMachine):
-    """Random writes, edits, crashes, reboots, deploys and rollbacks on a real file system. Every write is unique."""
+NAMES = st.sampled_from(["a", "b", "d/a", "d/upload"])
+PROJECTS = st.dictionaries(st.sampled_from(["a", "b", "d/a"]), st.sampled_from(["1", "2"])).map(
+    lambda files: files | {"d/keep": "1"}
+)
+TASKS = st.integers(0, 2)
+FAULTS = st.sampled_from([OSError(errno.ENOSPC, "the disk is full"), Killed()])
+
+
+class BindMountMachine(RuleBasedStateMachine):
+    """Each operation runs on a node's volume through one task's mount, and on a plain directory. Writes are unique."""
 
     def __init__(self):
         super().__init__()
         self.root = Path(tempfile.mkdtemp())
-        self.node, self.numbers = SentNode(self.root), itertools.count()
-        self.history, self.running = [{"a": "1", "d/a": "1"}], {}
-        self.written, self.touched = set(), set()
-        self.start(self.history[0])
+        self.node, self.plain, self.numbers = SentNode(self.root / "volume"), self.root / "plain", itertools.count()
+        self.history, self.running, self.set_aside, self.rows = [{}], {}, set(), {}
+        (self.plain / "d").mkdir(parents=True)
+        self.deploy({"a": "1", "d/a": "1", "d/keep": "1"}, stops_first=True, fault=None)
 
     def start(self, files):
         task = f"t{next(self.numbers)}"
+        self.node.start(task, files, modified_at=1000 + len(self.history), is_outdated=files != self.history[-1])
         self.running[task] = files
-        self.node.start(task, files, modified_at=1000 + self.history.index(files))
-
-    def pick(self, number):
-        return sorted(self.running)[number % len(self.running)]
 
     def stop(self, task, *, is_crash=False):
         self.node.stop(task, is_crash=is_crash)
         return self.running.pop(task)
 
-    @rule(number=st.integers(0, 2), path=PATHS, how=st.sampled_from(["in place", "replace", "delete"]))
-    def write(self, number, path, how):
-        mount, text = self.node.mount(self.pick(number)), f"task {next(self.numbers)}"
-        if any((mount / parent).is_file() for parent in Path(path).parents):
-            return
-        file, seen = mount / path, read_files(mount)
-        self.written -= {old for other, old in seen.items() if f"{other}/".startswith(f"{path}/")}
-        self.touched.add(path)
-        if file.is_dir():
-            shutil.rmtree(file)
-        elif how != "in place":
-            file.unlink(missing_ok=True)
-        if how != "delete":
-            file.parent.mkdir(parents=True, exist_ok=True)
-            file.write_text(text)
-            self.written.add(text)
+    def pick(self, number):
+        return sorted(self.running)[number % len(self.running)]
+
+    def sides(self, number):
+        return self.node.mount(self.pick(number)), self.plain
+
+    def pull(self, old, new):
+        """The model of a merge: the project wins wherever it has changed, and a task's file there is set aside."""
+        found = read_files(self.plain)
+        for path in (path for path in old.keys() | new.keys() if old.get(path) != new.get(path)):
+            self.set_aside |= {found.get(path)} - {None, "", old.get(path), new.get(path)}
+            (self.plain / path).unlink(missing_ok=True)
+            if path in new:
+                (self.plain / path).write_text(new[path])
 
     @precondition(lambda self: len(self.running) < 3)
-    @rule(edited=st.none() | versions(["1", "2"]), back=st.integers(1, 3), stops_first=st.booleans())
-    def deploy_or_roll_back(self, edited, back, stops_first):
-        self.history.append(self.history[-min(back, len(self.history))] if edited is None else edited)
+    @rule(files=PROJECTS, stops_first=st.booleans(), fault=st.none() | st.tuples(st.integers(0, 20), FAULTS))
+    def deploy(self, files, stops_first, fault):
         for task in list(self.running) if stops_first else ():
             self.stop(task)
-        self.start(self.history[-1])
+        self.pull(self.history[-1], files)
+        self.history.append(files)
+        before = len(self.running)
+        with failing_write(*fault) if fault else contextlib.nullcontext():
+            self.start(files)
+        if len(self.running) == before:
+            self.start(files)
+
+    @precondition(lambda self: len(self.running) < 3 and len(self.history) > 2)
+    @rule(stops_first=st.booleans())
+    def roll_back(self, stops_first):
+        self.deploy(self.history[-2], stops_first, None)
 
     @precondition(lambda self: len(self.running) > 1)
-    @rule(number=st.integers(0, 2))
+    @rule(number=TASKS)
     def stop_one(self, number):
         self.stop(self.pick(number))
 
-    @rule(number=st.integers(0, 2))
-    def crash(self, number):
+    @rule(number=TASKS)
+    def kill(self, number):
         self.start(self.stop(self.pick(number), is_crash=True))
 
-    @rule()
-    def reboot(self):
-        self.node.power_off()
-        self.node.load(f"boot {next(self.numbers)}")
-        restarted, self.running = self.running, {}
-        for files in restarted.values():
-            self.start(files)
+    @rule(number=TASKS, path=NAMES, is_atomic=st.booleans())
+    def write(self, number, path, is_atomic):
+        text = f"task {next(self.numbers)}"
+        for side in self.sides(number):
+            (written := side / ("new" if is_atomic else path)).write_text(text)
+            written.replace(side / path)
 
-    @rule()
-    def synchronize(self):
-        self.node.volume.refresh()
+    @rule(number=TASKS, path=NAMES, new_path=st.none() | NAMES)
+    def rename_or_delete(self, number, path, new_path):
+        for side in self.sides(number):
+            with contextlib.suppress(FileNotFoundError):
+                (side / path).replace(side / new_path) if new_path else (side / path).unlink()
+
+    @rule(first=TASKS, second=TASKS)
+    def lock(self, first, second):
+        """A lock and an exclusive creation each succeed for only one task."""
+        name = f"lock{next(self.numbers)}"
+        for own, other in zip(self.sides(first), self.sides(second), strict=True):
+            with (own / name).open("x") as held, (other / name).open("a") as wanted:
+                fcntl.flock(held, fcntl.LOCK_EX)
+                with pytest.raises(BlockingIOError):
+                    fcntl.flock(wanted, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            (own / name).unlink()
+
+    @rule(first=TASKS, second=TASKS, mode=st.sampled_from(["wal", "delete"]), commits=st.booleans())
+    def transact(self, first, second, mode, commits):
+        """One task writes a row, and another sees exactly the committed rows while the first is still connected."""
+
+        def connect(number):
+            path = self.node.mount(self.pick(number)).readlink()
+            return contextlib.closing(sqlite3.connect(f"{path}/{mode}.db", isolation_level=None))
+
+        with connect(first) as writer, connect(second) as reader:
+            writer.executescript(f"pragma synchronous=off; pragma journal_mode={mode}; create table if not exists t(x)")
+            writer.executescript("begin; insert into t values (1);" + ("commit" if commits else "rollback"))
+            self.rows[mode] = self.rows.get(mode, 0) + commits
+            assert reader.execute("select count(*) from t").fetchone() == (self.rows[mode],)
 
     @invariant()
-    def each_task_sees_its_version(self):
-        def untouched(files):
-            related = [f"{path}/" for path in self.touched]
-            return {
-                path: text
-                for path, text in files.items()
-                if not any(other.startswith(f"{path}/") or f"{path}/".startswith(other) for other in related)
-            }
+    def every_task_sees_the_files_of_the_bind_mount(self):
+        for task in self.running:
+            found = {path: text for path, text in read_files(self.node.mount(task)).items() if ".db" not in path}
+            assert found == read_files(self.plain)
 
-        for task, files in self.running.items():
-            assert untouched(read_files(self.node.mount(task))) == untouched(files)
+    @invariant()
+    def every_replaced_write_is_set_aside(self):
+        assert {text for _, text in self.node.rescued()} == self.set_aside
 
     def teardown(self):
-        try:
-            for task in sorted(self.running)[1:]:
-                self.stop(task)
-            self.node.volume.retire_unused(self.running)
-            kept = {*read_files(self.node.mount(self.pick(0))).values(), *(text for _, text in self.node.rescued())}
-            assert self.written <= kept
-        finally:
-            self.node.power_off()
-            shutil.rmtree(self.root)
+        self.node.power_off()
+        shutil.rmtree(self.root)
 
 
-TestSentDirectory = SentDirectoryMachine.TestCase
+TestBindMount = BindMountMachine.TestCase

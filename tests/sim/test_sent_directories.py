@@ -1,4 +1,4 @@
-"""Data in a sent directory, in placement, failures, moves and backups, on the simulated cluster."""
+"""Writable project directories and files in placement, failures, moves and backups, on the simulated cluster."""
 
 from __future__ import annotations
 
@@ -15,20 +15,23 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Placemen
 from swarmpy.model.states import UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.sent_directories import ROOT_LABEL, SentDirectory
 from swarmpy.rpc.convert import to_proto
+from swarmpy.util.archive.file_tree import pack_tree
 from tests.sim import test_companions
 from tests.sim.production import model as shop
 from tests.sim.production.model import ADMIN, DATABASE, STACK
 from tests.sim.test_transfers import scenario as transfer_scenario
+from tests.support.sent_volume import tree_entries
 
 PHP, NGINX = "shop_php", "shop_nginx"
 SITE = SentDirectory("/www", "./site", "./site").volume(STACK)
 
 
 class World(test_companions.World):
-    async def deploy(self, name=PHP, path="./site", *, affinity=None, **changes) -> None:
+    async def deploy(self, name=PHP, path="./site", *, affinity=None, is_file=False, **changes) -> None:
         """Start a service with a sent directory. Only PHP writes to it."""
         labels = {STACK_LABEL: STACK, ARCHIVE_LABEL: path} | ({} if name == PHP else {ROOT_LABEL: "./site"})
-        await self.cluster.call(ADMIN, "CreateSecret", spec=to_proto(SecretSpec(f"{name}.1", labels, b"files")))
+        data = pack_tree(tree_entries({"" if is_file else "page": "1"}), 1000)["1"]
+        await self.cluster.call(ADMIN, "CreateSecret", spec=to_proto(SecretSpec(f"{name}.1", labels, data)))
         mode = WRITABLE_ARCHIVE if name == PHP else READ_ONLY_ARCHIVE
         spec, part = shop.initial_spec(DATABASE), FileReference(f"{name}.1", "/www", mode=mode, archive_part=1)
         container = replace(spec.task.container, mounts=(), args=(name,), secrets=(part,))
@@ -56,11 +59,22 @@ def world() -> None:
 
 
 @scenario
-async def test_the_first_upload_holds_a_replica_without_restarting_it(world):
+async def test_a_directory_holds_its_replica_from_the_first_deploy_without_an_issue(world):
     async with world.only(world.other):
         await world.deploy()
-    tasks = [one.id for one in world.cluster.serving(PHP)]
     await world.upload(world.other)
+    assert world.is_held(PHP) and not {Condition.FAILOVER_LOST, Condition.DATA_SPLIT} & set(await world.conditions())
+    await world.lose(world.other)
+    await world.cluster.wait(120)
+    assert not world.nodes_of(PHP)
+
+
+@scenario
+async def test_the_first_change_of_a_single_file_holds_its_replica_without_restarting_it(world):
+    async with world.only(world.other):
+        await world.deploy(is_file=True)
+    tasks = [one.id for one in world.cluster.serving(PHP)]
+    await world.upload(world.other, "/site")
     assert [one.id for one in world.cluster.serving(PHP)] == tasks
     assert [claim.node_name for claim in world.cluster.store.view().find(VOLUME_CLAIMS, "volume", SITE)] == [
         world.other
@@ -73,26 +87,22 @@ async def test_the_first_upload_holds_a_replica_without_restarting_it(world):
     assert not world.nodes_of(PHP)
 
 
-@pytest.mark.parametrize("affinity", [None, VolumeAffinity.NONE], ids=["no-data", "opted-out"])
+@pytest.mark.parametrize("options", [{"is_file": True}, {"affinity": VolumeAffinity.NONE}], ids=["file", "opted-out"])
 @scenario
-async def test_a_replica_fails_over_without_data_or_with_the_opt_out(world, affinity):
+async def test_a_replica_fails_over_with_an_unchanged_file_or_with_the_opt_out(world, options):
     async with world.only(world.other):
-        await world.deploy(affinity=affinity)
-    if affinity:
-        await world.upload(world.other)
+        await world.deploy(**options)
+    world.model.excused.add(SITE)
     await world.lose(world.other)
     await world.until(lambda: world.nodes_of(PHP) not in ([], [world.other]))
 
 
 @scenario
-async def test_a_reader_joins_the_writer_and_moves_with_it_if_it_sees_the_data(world):
+async def test_a_reader_joins_the_writer_and_moves_with_it(world):
     async with world.only(world.other):
         await world.deploy()
     await world.deploy(NGINX, "./site/public")
     assert world.places(PHP, NGINX) == {world.other}
-    await world.upload(world.other, "/site/private.txt")
-    assert world.is_held(PHP) and not world.is_held(NGINX)
-    await world.upload(world.other)
     await world.move(SITE, to_node=world.third)
     assert not (await world.ended()).error
     await world.cluster.wait(30)
@@ -100,29 +110,28 @@ async def test_a_reader_joins_the_writer_and_moves_with_it_if_it_sees_the_data(w
 
 
 @scenario
-async def test_spread_replicas_stay_on_their_nodes_and_get_an_issue(world):
-    await world.deploy(mode=ServiceMode(replicas=3), update=UpdateConfig(order=UpdateOrder.START_FIRST))
-    nodes = sorted(world.nodes_of(PHP))
-    await world.upload(nodes[0])
-    await world.restart()
-    assert sorted(world.nodes_of(PHP)) == nodes and len(set(nodes)) == 3 and not world.is_held(PHP)
-    assert Condition.FILES_DIFFER in await world.conditions()
-
-
-@scenario
-async def test_more_replicas_join_the_data(world):
-    async with world.only(world.other):
-        await world.deploy()
-    await world.upload(world.other)
+async def test_replicas_share_one_directory(world):
+    await world.deploy(mode=ServiceMode(replicas=2))
     await world.change(PHP, mode=ServiceMode(replicas=3))
     await world.until(lambda: len(world.nodes_of(PHP)) == 3)
-    assert world.places(PHP) == {world.other}
+    assert len(world.places(PHP)) == 1
 
 
 @scenario
-async def test_the_data_is_backed_up(world):
+async def test_spread_replicas_keep_their_nodes_and_get_one_issue_when_a_single_file_is_changed(world):
+    await world.deploy(is_file=True, mode=ServiceMode(replicas=3), update=UpdateConfig(order=UpdateOrder.START_FIRST))
+    nodes = {process.slot: process.node for process in world.cluster.serving(PHP)}
+    await world.upload(nodes[1], "/site")
+    await world.restart()
+    assert {process.slot: process.node for process in world.cluster.serving(PHP)} == nodes
+    assert len(set(nodes.values())) == 3 and all(SITE in violation for violation in world.model.violations)
+    world.model.violations.clear()  # the model expects one copy of each volume
+    assert {Condition.FAILOVER_LOST, Condition.DATA_SPLIT} & set(await world.conditions()) == {Condition.DATA_SPLIT}
+
+
+@scenario
+async def test_the_directory_is_backed_up(world):
     async with world.only(world.other):
         await world.deploy()
-    await world.upload(world.other)
     await world.back_up(name=PHP)
     assert world.cluster.store.view().get(BACKUPS, SITE).latest

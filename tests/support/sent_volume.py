@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import os
 import stat
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from swarmpy.model.storage.written_files import StartPeriod
+import pytest
+
 from swarmpy.util.archive.file_tree import TreeEntry
 from swarmpy.worker.volume.sent.manifest import Access, Archive
 from swarmpy.worker.volume.sent.volume import REPLACED_DIR, SentVolume
-
-STARTED = StartPeriod(1, 2)
 
 
 def tree_entries(files: Mapping[str, str]) -> list[TreeEntry]:
@@ -22,10 +23,12 @@ def tree_entries(files: Mapping[str, str]) -> list[TreeEntry]:
     return sorted(entries, key=lambda entry: entry.path)
 
 
-def archive(files, *, name="site", location="site", service="web", modified_at=1000, writable=True) -> Archive:
+def archive(
+    files, *, name="site", location="site", service="web", modified_at=1000, writable=True, is_outdated=False
+) -> Archive:
     access = Access(os.getuid(), os.getgid(), 0o777 if writable else 0)
     version = repr(sorted(files.items()))
-    return Archive(name, version, service, location, modified_at, access, lambda: tree_entries(files))
+    return Archive(name, version, service, location, modified_at, access, lambda: tree_entries(files), is_outdated)
 
 
 def read_files(directory: Path) -> dict[str, str]:
@@ -36,17 +39,20 @@ def read_files(directory: Path) -> dict[str, str]:
 class SentNode:
     """A node's volume. Like a bind mount, the path that `start` returns follows its directory when that is renamed."""
 
-    def __init__(self, directory: Path) -> None:
-        self.directory, self.live, self.starts = directory, dict[str, int](), dict[str, StartPeriod]()
+    def __init__(self, directory: Path, *, is_flat: bool = False) -> None:
+        self.directory, self.live, self._is_flat = directory, dict[str, int](), is_flat
         (directory / "_data").mkdir(parents=True, exist_ok=True)
-        self.load()
 
-    def load(self, boot: str = "first") -> None:
-        self.volume = SentVolume(self.directory, boot, lambda task: self.starts.get(task, STARTED))
-        self.volume.load()
+    def open(self) -> SentVolume:
+        return SentVolume(self.directory, is_flat=self._is_flat)
 
-    def start(self, task: str, files: Mapping[str, str], **options) -> Path:
-        subpath = self.volume.attach(task, archive(files, **options), {*self.live, task})
+    def start(self, task: str, files: Mapping[str, str], covering=None, **options) -> Path:
+        sent = archive(files, **options)
+        with self.open() as volume:
+            volume.fill_covering_mounts(sent, covering or {}, is_final=task != "hook")
+            volume.attach(sent, is_shared=bool(self.live))
+            volume.sweep(sent.location, self._inodes())
+        subpath = sent.location.partition("/")[2] if self._is_flat else f"files/{sent.location}"
         self.live[task] = os.open(self.directory / "_data" / subpath, os.O_PATH)
         return self.mount(task)
 
@@ -55,14 +61,45 @@ class SentNode:
 
     def stop(self, task: str, *, is_crash: bool = False) -> None:
         os.close(self.live.pop(task))
-        self.volume.detach(task, self.live, will_return=is_crash)
+        with self.open() as volume:
+            if not is_crash and not self._is_flat and volume.is_mounted("site", self._inodes().values()):
+                volume.sweep("site", self._inodes())
 
     def power_off(self) -> None:
         while self.live:
             os.close(self.live.popitem()[1])
-        self.volume.close()
+
+    def written(self) -> str:
+        with self.open() as volume:
+            return volume.find_written()
+
+    def _inodes(self) -> dict[str, int]:
+        return {task: os.fstat(descriptor).st_ino for task, descriptor in self.live.items()}
 
     def rescued(self) -> list[tuple[str, str]]:
         return [
             item for found in sorted(self.directory.glob(f"{REPLACED_DIR}/*")) for item in read_files(found).items()
         ]
+
+
+class Killed(BaseException):
+    """The worker's death, which no handler sees."""
+
+
+@contextlib.contextmanager
+def failing_write(number: int, error: BaseException) -> Iterator[None]:
+    """Raise `error` from the file system call with this number, counted from 0, and end the block there."""
+    calls = itertools.count()
+
+    def counted(call):
+        def run(*args, **options):
+            if next(calls) == number:
+                raise error
+            return call(*args, **options)
+
+        return run
+
+    with pytest.MonkeyPatch.context() as patch, contextlib.suppress(type(error)):
+        for name in ("write", "mkdir", "link", "rename", "unlink", "rmdir", "fsync"):
+            patch.setattr(os, name, counted(getattr(os, name)))
+        yield

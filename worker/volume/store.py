@@ -342,7 +342,7 @@ class VolumeStore:
             return self._write(msgspec.structs.replace(self.get(name), **fields))
 
     def record_written(self, name: str, paths: tuple[str, ...]) -> None:
-        """Record the data files in the volume of a sent directory, and have them reported."""
+        """Record a file that a task has written in the volume of a sent directory, and have it reported."""
         self.amend(name, written=paths)
         self._notify(name)
 

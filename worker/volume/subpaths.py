@@ -11,7 +11,7 @@ import errno
 import hashlib
 import os
 import stat
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -48,9 +48,9 @@ class SubpathMounts:
         """Return the mount point that `acquire` uses."""
         return self._root / task_id / hashlib.sha256(target.encode()).hexdigest()[:16]
 
-    def has_mounts(self, task_id: str) -> bool:
-        """Return whether a task has a subpath mounted. That ends with its release, or with a reboot. This blocks."""
-        return any(map(self._mounter.is_mounted, (self._root / task_id).glob("*")))
+    def mounted_inodes(self, points: Mapping[str, Path]) -> dict[str, int]:
+        """Return the inode at each of the `points` that is mounted, as it is until a release. This blocks."""
+        return {key: point.stat().st_ino for key, point in points.items() if self._mounter.is_mounted(point)}
 
     async def acquire(self, volume: Path, subpath: str, task_id: str, target: str) -> Path:
         """Bind-mount subpath `subpath` of a volume until the task calls `release`. Return the mount point.

@@ -2798,6 +2798,7 @@ class Service(_message.Message):
     KEPT_PORTS_FIELD_NUMBER: _builtins.int
     HAS_REMOTE_DATABASE_FIELD_NUMBER: _builtins.int
     PORT_RULES_FIELD_NUMBER: _builtins.int
+    STALE_TASKS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2873,6 +2874,10 @@ class Service(_message.Message):
     def kept_ports(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]: ...
     @_builtins.property
     def port_rules(self) -> Global___PortRules: ...
+    @_builtins.property
+    def stale_tasks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """ids"""
+
     def __init__(
         self,
         *,
@@ -2915,10 +2920,11 @@ class Service(_message.Message):
         kept_ports: _abc.Iterable[_builtins.int] | None = ...,
         has_remote_database: _builtins.bool = ...,
         port_rules: Global___PortRules | None = ...,
+        stale_tasks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "stale_tasks", b"stale_tasks", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015
@@ -3575,6 +3581,10 @@ class SentDirectory(_message.Message):
     IS_HELD_FIELD_NUMBER: _builtins.int
     WRITTEN_FIELD_NUMBER: _builtins.int
     IS_ACKNOWLEDGED_FIELD_NUMBER: _builtins.int
+    DATA_VOLUME_FIELD_NUMBER: _builtins.int
+    DEPLOY_FIELD_NUMBER: _builtins.int
+    IS_UNDONE_FIELD_NUMBER: _builtins.int
+    IS_OUTDATED_FIELD_NUMBER: _builtins.int
     target: _builtins.str
     path: _builtins.str
     root: _builtins.str
@@ -3583,9 +3593,13 @@ class SentDirectory(_message.Message):
     modified_at: _builtins.int
     is_held: _builtins.bool
     is_acknowledged: _builtins.bool
+    data_volume: _builtins.str
+    deploy: _builtins.int
+    is_undone: _builtins.bool
+    is_outdated: _builtins.bool
     @_builtins.property
     def written(self) -> _containers.ScalarMap[_builtins.str, _builtins.str]:
-        """a data file, by node id"""
+        """a file that a task has written, by node id"""
 
     def __init__(
         self,
@@ -3598,10 +3612,14 @@ class SentDirectory(_message.Message):
         is_held: _builtins.bool = ...,
         written: _abc.Mapping[_builtins.str, _builtins.str] | None = ...,
         is_acknowledged: _builtins.bool = ...,
+        data_volume: _builtins.str = ...,
+        deploy: _builtins.int = ...,
+        is_undone: _builtins.bool = ...,
+        is_outdated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_acknowledged", b"is_acknowledged", "is_held", b"is_held", "modified_at", b"modified_at", "path", b"path", "read_only", b"read_only", "root", b"root", "target", b"target", "written", b"written"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["data_volume", b"data_volume", "deploy", b"deploy", "is_acknowledged", b"is_acknowledged", "is_held", b"is_held", "is_outdated", b"is_outdated", "is_undone", b"is_undone", "modified_at", b"modified_at", "path", b"path", "read_only", b"read_only", "root", b"root", "target", b"target", "written", b"written"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

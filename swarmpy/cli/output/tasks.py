@@ -142,7 +142,8 @@ class TaskListing:
             if service.spec.backup is not None:
                 reason += "; to restore it, see `swarmpy alert issues`"
             paths = {normalize_source(mount.source) for mount in mounts if not is_system_path(mount.source)}
-            if gathering_mounts(service.spec, paths) or any(service.waits_for(mount, paths) for mount in mounts):
+            is_gathered = bool(gathering_mounts(service.effective_spec, paths))
+            if is_gathered or any(service.waits_for(mount, paths) for mount in mounts):
                 reason += f"; to start without that data, run `swarmpy service abandon-data {service.name}.{task.slot}`"
             return reason
         is_held = service.member_wait is not None and task.slot in service.member_wait.held

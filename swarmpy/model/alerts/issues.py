@@ -51,7 +51,6 @@ class Condition(enum.StrEnum):
     DATA_SPLIT = "data_split"
     DATA_MISSING = "data_missing"
     UNSAVED_FILES = "unsaved_files"
-    FILES_DIFFER = "files_differ"
     FAILOVER_LOST = "failover_lost"
     DATA_HALF_INITIALIZED = "data_half_initialized"
     SERVICE_EXITED = "service_exited"

@@ -32,7 +32,7 @@ class Activity(enum.Enum):
     NETWORK = "update its task networks", "its tasks may not reach new tasks on other nodes", 300
     PORT_GUARD = "install the nftables rules that guard its ports", "plain processes accept any client", 60
     RESERVE = "watch its reserve of memory or processes", "tasks may starve the node", 300
-    SENT_DIRECTORIES = "update a project directory", "data that tasks write there may go unnoticed", 1800
+    SENT_DIRECTORIES = "check a project file", "a task's change of it may go unnoticed", 1800
     SNAPSHOTS = "compact its Raft log", "the log grows until the disk is full", 600
     SUPERVISOR = "reach swarmpyd", "a process that exits is not restarted", 300
     TASK_HOST = "use its task host", "tasks that are plain processes do not start or stop", 300

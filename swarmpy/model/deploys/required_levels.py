@@ -8,8 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.model import features
 from swarmpy.model.spec.fields import fields_by_path, paths_in_use
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.sent_directories import merged_volumes
 
 
 def required_levels(spec: ServiceSpec) -> Iterator[tuple[str, int]]:
@@ -17,3 +19,5 @@ def required_levels(spec: ServiceSpec) -> Iterator[tuple[str, int]]:
     for path in dict.fromkeys(paths_in_use(spec)):
         if (field := fields_by_path()[path]).level:
             yield f"services with {field.flag or path}", field.level
+    if merged_volumes(spec.task.container):  # COMPAT(0.11.0)
+        yield "tracked files in a data directory", features.DATA_RULES

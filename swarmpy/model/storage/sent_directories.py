@@ -1,37 +1,35 @@
 """Sent directories: the project's files in a service, and the volume that keeps what tasks write among them. Pure.
 
-Each node keeps a writable directory such as `./site` in a local volume of the stack. The volume is in no spec at first,
-so replicas spread and update as if they had no data:
+A writable directory such as `./site` is an ordinary local volume of the stack, with claims, moves and backups. As with
+image volumes, its mount is in the versions and in `effective_spec`, but never in the user's spec.
 
-    a task        saves an upload
-    its node      reports the file with its volumes
-    the leader    records that in `Service.sent_directories` and, if the service runs only there, mounts the volume
-
-From then on it is an ordinary local volume, with claims, moves and backups. As with image volumes, the mount is in the
-versions and in `effective_spec`, but never in the user's spec.
+A single writable file is kept in such a volume too, but is not mounted in the versions at first, so replicas spread and
+update as if they had no data. The leader adds the mount once a node reports that a task has changed the file.
 """
 
 from __future__ import annotations
 
 import posixpath
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from pathlib import PurePosixPath
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.model.base import Model
-from swarmpy.model.spec.payloads import archives
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, TaskSpec
-from swarmpy.model.states import MountType, VolumeAffinity
+from swarmpy.model.spec.payloads import archives, writable_archives
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, FileReference, Mount, TaskSpec
+from swarmpy.model.states import MountType
 from swarmpy.model.storage.image_volumes import SENT_VOLUME_OPTION, is_sent_volume, volume_name
+from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
 ROOT_LABEL: Final = "swarmpy.files.root"
 """The label of a secret with sent files that lie in a directory to which another mount writes. It holds that path."""
 SENT_VOLUME_LABEL: Final = "swarmpy.volume.files"
 """The label of a volume that keeps a sent directory. It holds the path, such as `./site`."""
 CURRENT_TREE: Final = "files"
-"""The volume's directory for the files of the newest version."""
+"""The volume's directory that has the files."""
 
 
 class SentDirectory(Model, frozen=True):
@@ -43,8 +41,14 @@ class SentDirectory(Model, frozen=True):
         root: the path whose volume keeps it, such as `./site`; empty if no service of the stack writes there.
         modified_at: the modification time of its files, in whole Unix seconds.
         is_held: the service mounts the volume, and so has a claim on the data in it.
-        written: one of the data files that tasks have written there, as a path in the task, by the id of its node.
+        written: one of the files that tasks have written there, as a path in the task, by the id of its node.
         is_acknowledged: a user has accepted what the current issue about the directory says.
+        data_volume: the volume for a data directory such as `./data`, if the spec itself mounts one at the target.
+        deploy: the number of the stack's deploy that last changed these files.
+        is_undone: that change has been rolled back.
+        is_outdated: the volume is meant to have other files, so a task that starts does not merge these.
+
+    The last four need feature level 14. `swarmpy.model.workload.project_files` explains the last three.
     """
 
     target: str
@@ -55,14 +59,18 @@ class SentDirectory(Model, frozen=True):
     is_held: bool = False
     written: dict[str, str] = {}
     is_acknowledged: bool = False
+    data_volume: str = ""
+    deploy: int = 0
+    is_undone: bool = False
+    is_outdated: bool = False
 
     def volume(self, stack: str) -> str:
         """Return the volume's name, such as `shop_files-site-5e0c41a7`."""
-        return volume_name(stack, f"{stack}_files", self.root).replace("--", "-")
+        return self.data_volume or volume_name(stack, f"{stack}_files", self.root).replace("--", "-")
 
     @property
     def location(self) -> str:
-        """Its path in a tree of the volume, such as `site/public`."""
+        """Its path among the volume's files, such as `site/public`."""
         name = posixpath.basename(self.root)
         top = "project" if name in (".", "..") else name
         return str(top / PurePosixPath(self.path).relative_to(self.root))
@@ -77,17 +85,27 @@ class SentDirectory(Model, frozen=True):
         return self.target if location.endswith("/") and self.location.startswith(location) else ""
 
 
+def archive_name(parts: Sequence[FileReference]) -> str:
+    """Return the name that the parts of an archive have in common. It stays the same when the files change."""
+    return parts[0].source.rpartition(".")[0]
+
+
 def is_within(path: str, root: str) -> bool:
     """Return whether one path of a project is another, or lies below it."""
     inner, outer = PurePosixPath(path), PurePosixPath(root)
     return bool(path and root) and inner.is_relative_to(outer) and ".." not in inner.relative_to(outer).parts
 
 
+def merged_volumes(container: ContainerSpec) -> dict[str, Mount]:
+    """Return the mounts of data directories, such as `./data`, into which the project's files are merged, by target."""
+    writable = (mount for mount in container.mounts if mount.type is MountType.VOLUME and not mount.read_only)
+    mounts = {normalize_path(mount.target): mount for mount in writable if PROJECT_PATH_LABEL in mount.labels}
+    return {target: mounts[target] for target in writable_archives(container) if target in mounts} if mounts else {}
+
+
 def with_sent_volumes(task: TaskSpec, stack: str, directories: Iterable[SentDirectory]) -> TaskSpec:
     """Return a task template that mounts the volumes of the held directories, and of no others."""
-    held = [directory for directory in directories if directory.is_held]
-    if task.placement.volume_affinity is VolumeAffinity.NONE:
-        held = []
+    held = [directory for directory in directories if directory.is_held and not directory.data_volume]
     mounts = (
         *(mount for mount in task.container.mounts if not is_sent_volume(mount)),
         *(_mount(stack, directory) for directory in held if directory.target in archives(task.container)),

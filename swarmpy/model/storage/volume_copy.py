@@ -26,7 +26,7 @@ class VolumeCopy(Model, frozen=True):
         transfer_id: the transfer that has filled the volume, if any.
         file_system_id: the data directory's file system. It is needed because the roots of two disks have the same
             inode.
-        written: for the volume of a sent directory, a summary of the data files that tasks have written in it.
+        written: for the volume of a sent directory, one of the files that tasks have written in it.
     """
 
     created_at: float = 0.0

@@ -15,6 +15,7 @@ from swarmpy.model.spec.payloads import archives, mounted_files
 from swarmpy.model.spec.secret_variables import MAX_ENTRY_BYTES, variable_name
 from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, Healthcheck, PortSpec, Ulimit
 from swarmpy.model.states import Runtime
+from swarmpy.model.storage.sent_directories import merged_volumes
 from swarmpy.model.validate.checks import (
     check_at_least,
     check_duration,
@@ -236,7 +237,7 @@ def check_files(path: str, container: ContainerSpec) -> Iterator[Problem]:
                 yield Problem(at, "a config cannot be an environment variable: use a secret, or set the value directly")
             yield from _check_file_reference(at, reference)
     mounts = {posixpath.normpath(mount.target) for mount in container.mounts}
-    yield from _check_archives(path, container, mounts)
+    yield from _check_archives(path, container, mounts - merged_volumes(container).keys())
     mounts.update(archives(container))
     taken: dict[str, str] = {}
     for target, reference in mounted_files(container):

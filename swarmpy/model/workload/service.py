@@ -170,6 +170,7 @@ class Service(Model, frozen=True):
         `has_safe_defaults` (a copy of the cluster's setting): the API, when it writes the spec or the setting.
         `image_volumes` (paths; see `swarmpy.model.storage.image_volumes`): `manager/volumes/image_volumes.py`.
         `sent_directories`: `manager/volumes/sent_directories.py`. The API sets their `is_acknowledged`.
+        `stale_tasks` (feature level 14; the tasks that ran while a rollback changed their files): the same module.
         `has_remote_database` (feature level 13): `manager/volumes/single_writers.py`.
         `release`, `member_wait`, `verdict`: the orchestrator.
         `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
@@ -218,6 +219,7 @@ class Service(Model, frozen=True):
     has_remote_database: bool = False
     earlier_runs: RunSummary = RunSummary()
     port_rules: PortRules | None = None
+    stale_tasks: tuple[str, ...] = ()
 
     @property
     def at_most_one(self) -> bool:

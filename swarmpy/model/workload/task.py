@@ -385,6 +385,13 @@ class Task(Model, frozen=True):
         return self.status_reason == Reason.CHECK_PROGRAM_MISSING and self.is_wanted
 
     @property
+    def may_have_run(self) -> bool:
+        """Whether the task has started, or may have started although its node has not reported that yet."""
+        is_held = self.desired_state is TaskState.READY and self.state < TaskState.STARTING
+        is_failing_to_prepare = self.state is TaskState.PREPARING and bool(self.not_ready_reason)
+        return bool(self.node_id) and not (is_held or is_failing_to_prepare or self.state is TaskState.REJECTED)
+
+    @property
     def awaits_healthy_successor(self) -> bool:
         """Whether the task is unhealthy, and must stop once a successor is healthy."""
         return self.health_action is HealthAction.REPLACE and self.is_wanted

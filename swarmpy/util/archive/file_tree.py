@@ -12,6 +12,7 @@ timestamps, so that every checkout of a commit gives the same parts.
 
 from __future__ import annotations
 
+import re
 import stat
 import zlib
 from collections.abc import Iterable, Iterator, Sequence
@@ -29,6 +30,9 @@ MAX_BYTES: Final = 50 * 1024 * 1024
 
 _BUCKET_BYTES: Final = 1024 * 1024
 _MAX_OVERHEAD_BYTES: Final = 4 * 1024 * 1024  # for paths and modes
+# In MessagePack: the header of a bucket, and the start of an entry with an empty path and a 16-bit mode.
+_ROOT_ENTRY: Final = re.compile(rb"(?:[\x91-\x9f]|\xdc..)\x93\xc4\x00\xcd(..)", re.DOTALL)
+_MAX_ROOT_BYTES: Final = 9
 
 
 class TreeEntry(msgspec.Struct, frozen=True, array_like=True):
@@ -88,6 +92,15 @@ def unpack_tree(parts: Iterable[bytes], max_bytes: int = MAX_BYTES, max_entries:
     entries.sort(key=lambda entry: entry.path)
     _check_structure(entries)
     return entries
+
+
+def is_directory_archive(first_part: bytes) -> bool:
+    """Return whether an archive holds a directory. This reads only the root's entry, which comes first."""
+    try:
+        root = _ROOT_ENTRY.match(zlib.decompressobj().decompress(first_part, _MAX_ROOT_BYTES))
+    except zlib.error:
+        return False  # the node rejects it, with the reason
+    return root is not None and stat.S_ISDIR(int.from_bytes(root[1]))
 
 
 def _decompress(parts: Iterable[bytes], max_bytes: int) -> Iterator[bytes]:

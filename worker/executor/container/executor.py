@@ -506,7 +506,7 @@ class ContainerExecutor:
         if self._logs.is_unfinished(assignment.id):
             self._reopen_log(assignment)
         with self._unsaved.announce_rescue(assignment):
-            await self._sent.take_copies(assignment)  # COMPAT(0.10.0)
+            await self._sent.take_copies(assignment)
             await self._tear_down(self._teardown.release, assignment.id)
             await self._aborted_starts.ensure_rolled_back(assignment.id)
             await self._sent.detach(assignment, will_return=assignment.id not in self._signalled)

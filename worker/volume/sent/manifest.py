@@ -1,4 +1,4 @@
-"""The record of the project's files in one tree of a sent directory's volume. Pure."""
+"""The record of the project's files in a sent directory's volume. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import replace
 
 from swarmpy.util.archive.file_tree import TreeEntry
-from swarmpy.worker.volume.sent.merge import EMPTY_FILE, CurrentFiles, ProjectFile, changed_paths
+from swarmpy.worker.volume.sent.merge import ProjectFile, changed_paths
 
 
 class Access(msgspec.Struct, frozen=True, array_like=True):
@@ -32,6 +32,7 @@ class Archive:
     Attributes:
         name: the same in all versions of the mount.
         location: the mount's path in the tree.
+        is_outdated: the directory is meant to have another version.
         read: returns the entries. It is slow, and is called only if the tree has another version.
     """
 
@@ -42,6 +43,7 @@ class Archive:
     modified_at: int
     access: Access
     read: Callable[[], Sequence[TreeEntry]]
+    is_outdated: bool = False
 
     @cached_property
     def entries(self) -> dict[str, TreeEntry]:
@@ -50,7 +52,7 @@ class Archive:
 
 
 class Layer(msgspec.Struct, frozen=True):
-    """An archive that a tree has. Its `version` is empty once another archive has changed some of its paths."""
+    """An archive that has been merged. Its `version` is empty if it must be merged again."""
 
     version: str
     location: str
@@ -65,22 +67,32 @@ class Manifest(msgspec.Struct, frozen=True):
     """The project's files in a tree: the union of the archives that the stack's services mount there.
 
     Attributes:
-        replaced: what the latest merge has replaced, until its files are known to be on disk.
-        merged_in: the id of the boot in which that merge finished; empty while it runs.
+        replaced: the earlier files of a merge that 0.9.0 had not flushed to the disk when it wrote the record.
     """
 
     files: dict[str, ProjectFile] = {}
     layers: dict[str, Layer] = {}
     replaced: dict[str, ProjectFile | None] = {}
-    merged_in: str = ""
 
     def has(self, archive: Archive) -> bool:
         return archive.name in self.layers and self.layers[archive.name].version == archive.version
 
-    def is_ready_for(self, archive: Archive) -> bool:
-        layer = self.layers.get(archive.name)
-        is_prepared = layer is not None and archive.access in layer.prepared_for and archive.service in layer.services
-        return is_prepared and self.has(archive) and self.layers[archive.name].modified_at == archive.modified_at
+    def paths_below(self, location: str) -> list[str]:
+        return sorted(path for path in self.files if f"{path}/".startswith(f"{location}/"))
+
+    def without(self, archive: Archive) -> Manifest:
+        """Return the manifest as it would be if nothing had ever been merged at an archive's location."""
+        gone = set(self.paths_below(archive.location))
+        layers = {name: layer for name, layer in self.layers.items() if layer.location not in gone}
+        return Manifest({path: file for path, file in self.files.items() if path not in gone}, layers)
+
+    def prepared_for(self, archive: Archive) -> Manifest:
+        """Return the manifest with the record that an archive's service and user have access to its files."""
+        if (layer := self.layers.get(archive.name)) is None:
+            return self
+        services, prepared_for = layer.services | {archive.service}, layer.prepared_for | {archive.access}
+        layer = replace(layer, services=services, prepared_for=prepared_for)
+        return replace(self, layers=self.layers | {archive.name: layer})
 
     def with_archive(self, archive: Archive) -> Manifest:
         """Return the manifest with this version of an archive in place of the earlier one."""
@@ -92,18 +104,15 @@ class Manifest(msgspec.Struct, frozen=True):
             if name == archive.name or (known is None and is_renamed and layer.services == {archive.service}):
                 for path in layers.pop(name).paths:
                     files.pop(path, None)
-        # A reader such as a web server sets the times, which are then the same on nodes that run no writer.
-        served = {path for layer in layers.values() if layer.is_read_only and not is_read_only for path in layer.paths}
         for path, entry in archive.entries.items():
             digest = b"" if stat.S_ISDIR(entry.mode) else sha256(entry.data).digest()
-            before = self.files.get(path) if path in served else None
-            modified_at = before.modified_at if before is not None and before.digest == digest else archive.modified_at
-            files[path] = ProjectFile(entry.mode, digest, modified_at)
+            before = self.files.get(path)
+            is_same = before is not None and (before.mode, before.digest) == (entry.mode, digest)
+            files[path] = before if before and is_same else ProjectFile(entry.mode, digest, archive.modified_at)
         _complete(files, archive.location, (path for layer in layers.values() for path in layer.paths))
-        changed = changed_paths(self.files, files)
-        layers = {
-            key: old if changed.isdisjoint(old.paths) else replace(old, version="") for key, old in layers.items()
-        }
+        is_changed = bool(changed_paths(self.files, files))
+        if is_changed:  # the new files belong to this archive's user
+            layers = {name: replace(layer, prepared_for=frozenset()) for name, layer in layers.items()}
         layers[archive.name] = Layer(
             archive.version,
             archive.location,
@@ -111,25 +120,15 @@ class Manifest(msgspec.Struct, frozen=True):
             archive.modified_at,
             list(archive.entries),
             (known.services if known else frozenset()) | {archive.service},
-            (known.prepared_for if known and not changed else frozenset()) | {archive.access},
+            known.prepared_for & {archive.access} if known else frozenset(),
         )
-        return Manifest(files, layers, self.replaced | {path: self.files.get(path) for path in changed})
+        return Manifest(files, layers)
 
-    def recovered(self, current: CurrentFiles) -> Manifest:
-        """Return the manifest that fits a tree whose merge was interrupted, or may not have reached the disk."""
-        files = dict(self.files)
-        for path, before in self.replaced.items():
-            found, wanted = current.content(path), files.get(path)
-            if found == (wanted and wanted.content):
-                continue
-            if found is None:
-                del files[path]
-            elif found == EMPTY_FILE:
-                files[path] = ProjectFile(stat.S_IFREG, found.digest)
-            elif before is not None and (found == before.content or not self.merged_in):
-                files[path] = before
-            elif not self.merged_in:
-                files.pop(path, None)
+    def recovered(self) -> Manifest:
+        """Return the manifest from before a merge that may be incomplete, so that the merge is repeated."""
+        if not self.replaced:
+            return self
+        files = {path: file for path, file in (self.files | self.replaced).items() if file is not None}
         owned = {path for layer in self.layers.values() for path in layer.paths}
         orphans = [path for path in self.replaced if path in files and path not in owned]
         layers = {name: replace(old, version="", paths=old.paths + orphans) for name, old in self.layers.items()}

@@ -110,7 +110,7 @@ def plan_merge(old: Version, new: Version, current: CurrentFiles) -> MergePlan:
         )
         (written if wanted else removed).update((*parents, path))
         if found is not None and current.is_database(path):
-            removed.update(side for side in sidecars(path) if side not in new and changes.content(side))
+            removed.update(side for side in _sidecars(path) if side not in new and changes.content(side))
     return MergePlan(sorted(rescued), sorted(removed - written, reverse=True), sorted(written))
 
 
@@ -127,7 +127,7 @@ class TaskChanges:
 
     def is_in_changed_database(self, path: str) -> bool:
         """Return whether a path is a part of a database that a task has changed: its file, journal or directory."""
-        database = database_of(path)
+        database = _database_of(path)
         if self.content(database) not in (None, DIRECTORY) and self._current.is_database(database):
             journals = (database + suffix for suffix in JOURNAL_SUFFIXES)
             written = (journal for journal in journals if self.content(journal) not in (None, EMPTY_FILE))
@@ -140,11 +140,11 @@ class TaskChanges:
         return is_server and any(map(self.is_changed, self._current.files_below(directory)))
 
 
-def sidecars(database: str) -> list[str]:
+def _sidecars(database: str) -> list[str]:
     return [database + suffix for suffix in SIDECAR_SUFFIXES]
 
 
-def database_of(path: str) -> str:
+def _database_of(path: str) -> str:
     """Return the database file to which a journal belongs; any other path is returned unchanged."""
     return next((path.removesuffix(suffix) for suffix in SIDECAR_SUFFIXES if path.endswith(suffix)), path)
 

@@ -1,39 +1,50 @@
-"""Writes the project's files in a tree, with their owners, modes and times. The functions block, and raise OSError."""
+"""The project's files among those of tasks: their owners, and what tasks have changed. The functions block."""
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import os
+import posixpath
 import stat
+from typing import Final
 
-from swarmpy.worker.volume.sent.manifest import Access, Archive
-from swarmpy.worker.volume.sent.merge import ProjectFile
+from swarmpy.model.storage.written_files import is_process_file
+from swarmpy.worker.volume.sent.manifest import Access
+from swarmpy.worker.volume.sent.merge import EMPTY_FILE, ProjectFile, Version
 from swarmpy.worker.volume.sent.tree import Tree
 
-
-def write_file(tree: Tree, path: str, file: ProjectFile, archive: Archive) -> None:
-    """Put a file of the project in place of whatever is at its path."""
-    access = archive.access
-    owner = (access.uid, access.gid) if access.directory_mode or not file.mode & stat.S_IROTH else None
-    if stat.S_ISDIR(file.mode):
-        tree.remove(path)
-        tree.make_directory(path, access.directory_mode or 0o755, owner)
-        return
-    data = archive.entries[path].data
-    try:
-        tree.create(path, file.mode, data, owner, file.modified_at)
-    except FileExistsError:
-        tree.remove(path, recursive=True)
-        tree.create(path, file.mode, data, owner, file.modified_at)
+_MAX_CLEARED_ENTRIES: Final = 10_000
+"""How many files a start visits to find PID files, nearest to the top first."""
 
 
-def set_time(tree: Tree, path: str, before: ProjectFile | None, file: ProjectFile) -> None:
-    """Give a file that no task has changed the modification time of the tree's version."""
-    if before is None or before.modified_at == file.modified_at or not stat.S_ISREG(file.mode):
-        return
-    status = tree.status(path)
-    if status is not None and before.digest == file.digest and status.st_mtime_ns == before.modified_at * 10**9:
-        tree.set_time(path, file.modified_at)
+def owner_of(file: ProjectFile, access: Access) -> tuple[int, int] | None:
+    """Return who owns a new file of the project: the task's user if the task writes there or the file is private."""
+    return (access.uid, access.gid) if access.directory_mode or not file.mode & stat.S_IROTH else None
+
+
+def find_change(tree: Tree, top: str, project: Version) -> str:
+    """Return a path at or below `top` that differs from the project, other than an empty file such as a mount point."""
+    for path in tree.files_below(top):
+        if path not in project and tree.content(path, 0) != EMPTY_FILE:
+            return path
+    for path, file in project.items():
+        status = tree.status(path)
+        is_untouched = status is not None and status.st_mtime_ns == file.modified_at * 10**9
+        if not is_untouched and tree.content(path) != file.content:
+            return path
+    return ""
+
+
+def clear_process_files(tree: Tree, location: str, project: Version) -> None:
+    """Delete the PID files and sockets below `location`, which would keep a program from starting.
+
+    No task may be running there, since such a file may be its lock.
+    """
+    for path in itertools.islice(tree.files_below(location), _MAX_CLEARED_ENTRIES):
+        status = None if path in project else tree.status(path)
+        if status is not None and is_process_file(posixpath.basename(path), status.st_mode, status.st_size):
+            tree.remove(path)
 
 
 def grant_access(tree: Tree, path: str, access: Access, *, is_shared: bool) -> None:

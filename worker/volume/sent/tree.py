@@ -13,17 +13,20 @@ import posixpath
 import shutil
 import stat
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Self
 
 from swarmpy.model.storage.engines import SQLITE_HEADER
 from swarmpy.model.storage.written_files import FileKind, classify
 from swarmpy.util.archive.file_tree import MAX_BYTES
-from swarmpy.util.trees import remove_tree
+from swarmpy.util.files import sync_file_system
 from swarmpy.worker.volume.sent.merge import Content
+from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
+STATE_DIR: Final = ".swarmpy"
+"""The directory for our records, at the top of a volume."""
+_MAX_SYNCED_FILES: Final = 32
 _DIRECTORY_FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW_FILE_FLAGS: Final = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC
 _TEMPORARY: Final = ".swarmpy.tmp"
@@ -31,10 +34,13 @@ _ABSENT: Final = (FileNotFoundError, NotADirectoryError)
 
 
 class Tree:
-    """An open directory. Paths are relative to it. Use an instance for one operation, since it caches a directory."""
+    """An open directory. Paths are relative to it. Use an instance for one operation, since it caches a directory.
 
-    def __init__(self, directory: Path | str, parent: int | None = None) -> None:
-        self._root = os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent)
+    With `has_top_alias`, the first name of each path stands for the directory itself.
+    """
+
+    def __init__(self, directory: Path | str, parent: int | None = None, *, has_top_alias: bool = False) -> None:
+        self._root, self._has_top_alias = os.open(directory, _DIRECTORY_FLAGS, dir_fd=parent), has_top_alias
         self._cached: tuple[str, int] | None = None
 
     def __enter__(self) -> Self:
@@ -43,10 +49,6 @@ class Tree:
     def __exit__(self, *_: object) -> None:
         self._forget()
         os.close(self._root)
-
-    @property
-    def inode(self) -> int:
-        return os.fstat(self._root).st_ino
 
     def subtree(self, path: str) -> Tree:
         parent, name = self._locate(path)
@@ -63,7 +65,7 @@ class Tree:
             return self._root
         if self._cached is None or self._cached[0] != path:
             descriptor = os.dup(self._root)
-            for name in path.split("/"):
+            for name in path.split("/")[self._has_top_alias :]:
                 try:
                     child = os.open(_checked(name), _DIRECTORY_FLAGS, dir_fd=descriptor)
                 finally:
@@ -75,7 +77,7 @@ class Tree:
 
     def _locate(self, path: str) -> tuple[int, str]:
         parent, _, name = path.rpartition("/")
-        return self._directory(parent), _checked(name)
+        return self._directory(parent), "." if self._has_top_alias and not parent else _checked(name)
 
     def status(self, path: str) -> os.stat_result | None:
         try:
@@ -95,8 +97,8 @@ class Tree:
         except _ABSENT:
             return {}
 
-    def files_below(self, path: str, enters: Callable[[str], bool] = bool) -> Iterator[str]:
-        """Yield everything but directories below a path, level by level. `enters` selects the subdirectories."""
+    def files_below(self, path: str) -> Iterator[str]:
+        """Yield everything but directories below a path, level by level."""
         pending = deque([path])
         while pending:
             directory = pending.popleft()
@@ -104,7 +106,7 @@ class Tree:
                 below = f"{directory}/{name}" if directory else name
                 if inode is not None:
                     yield below
-                elif enters(below):
+                elif name != STATE_DIR or not self._has_top_alias:
                     pending.append(below)
 
     @contextlib.contextmanager
@@ -155,6 +157,12 @@ class Tree:
             return
         _set_access(self._directory(path), mode, owner)
 
+    def replace_with_directory(self, path: str, mode: int, owner: tuple[int, int] | None) -> None:
+        """Create a directory in place of any other kind of file."""
+        if (status := self.status(path)) is not None and not stat.S_ISDIR(status.st_mode):
+            self.remove(path)
+        self.make_directory(path, mode, owner)
+
     def copy_directories(self, source: Tree, path: str) -> None:
         """Create a directory and its parents where they are missing, with the owners and modes that `source` has."""
         if path and self.status(path) is None and (status := source.status(path)) is not None:
@@ -174,88 +182,83 @@ class Tree:
             _set_access(descriptor, stat.S_IMODE(mode), owner)
             if modified_at:
                 os.utime(descriptor, (modified_at, modified_at))
-        except OSError:
-            os.unlink(name, dir_fd=parent)  # a part of the file would later count as a task's change
-            raise
         finally:
             os.close(descriptor)
 
-    def set_time(self, path: str, modified_at: int) -> None:
-        parent, name = self._locate(path)
-        os.utime(name, (modified_at, modified_at), dir_fd=parent, follow_symlinks=False)
+    def flush(self, paths: Sequence[str]) -> None:
+        """Write new files to the disk. For many files, one flush of the whole file system is faster."""
+        if len(paths) > _MAX_SYNCED_FILES:
+            sync_file_system(Path(f"/proc/self/fd/{self._root}"))
+            return
+        for path in paths:
+            with self.pinned(path) as (pinned, status):
+                if stat.S_ISREG(status.st_mode):
+                    with pinned.open("rb") as file:
+                        os.fsync(file.fileno())
 
-    def save(self, path: str, data: bytes, *, is_durable: bool = False) -> None:
-        """Replace a file atomically."""
-        temporary = posixpath.join(posixpath.dirname(path), _TEMPORARY)
-        self.remove(temporary)
+    def save(self, path: str, data: bytes) -> None:
+        """Replace a file atomically and durably."""
+        temporary = self._temporary_beside(path)
         self.create(temporary, stat.S_IFREG | 0o600, data, None)
-        if is_durable:
-            with self.pinned(temporary) as (pinned, _), pinned.open("rb") as file:
-                os.fsync(file.fileno())
+        self.flush([temporary])
         self.rename(temporary, path)
 
-    def link(self, source: Tree, path: str, pinned: Path | None = None) -> None:
-        """Give the file of another tree the same path in this one, in place of any other file.
+    def _temporary_beside(self, path: str) -> str:
+        self.remove(temporary := posixpath.join(posixpath.dirname(path), _TEMPORARY))
+        return temporary
 
-        With `pinned`, that file is linked even if `source` has a newer one by now.
-        """
-        self.copy_directories(source, posixpath.dirname(path))
-        (source_parent, name), (parent, _) = source._locate(path), self._locate(path)
-        link = partial(
-            os.link, pinned or name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=bool(pinned)
-        )
-        try:
-            link(name)
-        except FileExistsError:
-            self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))
-            link(_TEMPORARY)
-            os.rename(_TEMPORARY, name, src_dir_fd=parent, dst_dir_fd=parent)
-            self.remove(posixpath.join(posixpath.dirname(path), _TEMPORARY))  # left if both were the same file
-
-    def link_names(self, source: Tree, directory: str, names: Iterable[str]) -> None:
-        """Link files of a directory of another tree into the same directory here, which has none of them yet."""
-        source_parent, parent = source._directory(directory), self._directory(directory)
-        for name in names:
-            os.link(name, name, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
-
-    def link_or_copy(self, source: Tree, path: str) -> None:
-        """Like `link`, but a regular file is copied if the trees are on different file systems."""
-        try:
-            self.link(source, path)
-        except OSError as error:
-            if error.errno != errno.EXDEV:
-                raise
-            with source.pinned(path) as (original, status):
-                if stat.S_ISREG(status.st_mode):
-                    self.create(path, status.st_mode, b"", (status.st_uid, status.st_gid))
-                    with self.pinned(path) as (copy, _):
+    def link(self, source: Tree, path: str, new_path: str = "") -> None:
+        """Give a file of another tree a path in this one, by default the same. It is copied across file systems."""
+        self.copy_directories(source, "" if new_path else posixpath.dirname(path))
+        temporary = self._temporary_beside(new_path or path)
+        with source.pinned(path) as (original, status):
+            (source_parent, name), (parent, _) = source._locate(path), self._locate(temporary)
+            try:
+                os.link(name, _TEMPORARY, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
+            except OSError as error:
+                if error.errno != errno.EXDEV:
+                    raise
+                if stat.S_ISLNK(status.st_mode):
+                    os.symlink(os.readlink(name, dir_fd=source_parent), _TEMPORARY, dir_fd=parent)
+                elif stat.S_ISREG(status.st_mode):
+                    self.create(temporary, status.st_mode, b"", (status.st_uid, status.st_gid))
+                    with self.pinned(temporary) as (copy, _):
                         shutil.copyfile(original, copy)
+                else:
+                    return  # a socket or a pipe has no contents
+        self.rename(temporary, new_path or path)
+        self.remove(temporary)  # it is left if both were the same file
 
     def rename(self, path: str, new_path: str) -> None:
-        with self.subtree(posixpath.dirname(path)) if "/" in path else Tree(".", self._root) as source:
+        self.move_in(self, path, new_path)
+
+    def move_in(self, source: Tree, path: str, new_path: str) -> None:
+        """Rename a file of any tree on this file system to `new_path`, in place of any file there."""
+        with source.subtree(posixpath.dirname(path)) if "/" in path else Tree(".", source._root) as directory:
             parent, name = self._locate(new_path)
-            os.rename(posixpath.basename(path), name, src_dir_fd=source._root, dst_dir_fd=parent)
-        self._forget()
+            os.rename(posixpath.basename(path), name, src_dir_fd=directory._root, dst_dir_fd=parent)
+        source._forget()
 
-    def move_in(self, source: Path, path: str) -> None:
-        parent, name = self._locate(path)
-        os.rename(source, name, dst_dir_fd=parent)
-
-    def remove(self, path: str, *, recursive: bool = False) -> None:
-        """Remove what is at a path. Without `recursive`, a directory stays unless it is empty."""
+    def remove(self, path: str) -> None:
+        """Remove what is at a path. A directory stays unless it is empty."""
         if (status := self.status(path)) is None:
             return
         parent, name = self._locate(path)
         try:
-            if not stat.S_ISDIR(status.st_mode):
-                os.unlink(name, dir_fd=parent)
-            elif recursive:
-                remove_tree(Path(f"/proc/self/fd/{parent}/{name}"))
-            else:
-                os.rmdir(name, dir_fd=parent)
+            (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=parent)
         except OSError as error:
             if error.errno not in (errno.ENOENT, errno.ENOTEMPTY):
                 raise
+
+    def remove_directory(self, path: str, reason: RemovalReason) -> None:
+        """Remove a directory with its contents, if there is one at the path, and `reason` holds."""
+        if (status := self.status(path)) is None or not stat.S_ISDIR(status.st_mode):
+            return
+        parent, name = self._locate(path)
+        if name == ".":
+            raise OSError(errno.EISDIR, "a volume cannot be replaced with a file", path)
+        with Tree(".", parent) as pinned:  # the reason may use this tree, which closes `parent`
+            remove_user_files(reason, [Path(f"/proc/self/fd/{pinned._root}/{name}")])
 
 
 def _checked(name: str) -> str:

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from swarmpy.errors import SwarmError
-from swarmpy.util.archive.file_tree import TreeEntry, pack_tree, unpack_tree
+from swarmpy.util.archive.file_tree import TreeEntry, is_directory_archive, pack_tree, unpack_tree
 
 FILE, DIRECTORY, LINK = stat.S_IFREG | 0o644, stat.S_IFDIR | 0o755, stat.S_IFLNK | 0o777
 ROOT = TreeEntry(b"", DIRECTORY)
@@ -66,3 +66,11 @@ def test_damaged_parts_are_refused():
 def test_an_archive_over_a_limit_is_refused(size_bytes, limits):
     with pytest.raises(SwarmError, match="at most 10000 uploaded files"):
         unpack_tree(pack_tree([ROOT, TreeEntry(b"a", FILE, bytes(size_bytes))], 500_000).values(), *limits)
+
+
+@pytest.mark.parametrize("count", [0, 3, 40])
+def test_the_first_part_shows_whether_an_archive_is_a_directory(count):
+    files = [TreeEntry(b"%d" % number, stat.S_IFREG | 0o644, b"x" * 50_000) for number in range(count)]
+    directory, file = [TreeEntry(b"", stat.S_IFDIR | 0o755), *files], [TreeEntry(b"", stat.S_IFREG | 0o600, b"text")]
+    assert [is_directory_archive(pack_tree(entries, 1000)["1"]) for entries in (directory, file)] == [True, False]
+    assert not is_directory_archive(b"not an archive")

@@ -1,0 +1,31 @@
+"""The checks of a change to the project's files in a directory that is data."""
+
+from __future__ import annotations
+
+from swarmpy.errors import precondition
+from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.volumes.sent_directories import other_files
+from swarmpy.model import features
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.workload.project_files import changed_directories, check_own_files
+from swarmpy.model.workload.service import Service
+
+
+def check_file_changes(view: StoreView, service: Service, spec: ServiceSpec) -> None:
+    """Raise FAILED_PRECONDITION if an update's files cannot be merged in place, or could not be taken back."""
+    check_own_files(service, spec)
+    for files in changed_directories(service, spec):  # COMPAT(0.11.0): 0.9.0 would drop the order of the files
+        require_feature_level(get_cluster(view), f"changes in the writable {files.directory.path}", features.DATA_RULES)
+
+
+def check_lone_rollback(view: StoreView, service: Service, spec: ServiceSpec) -> None:
+    """Raise FAILED_PRECONDITION if the rollback of one service would change another service's files."""
+    for restored in changed_directories(service, spec):
+        for other, files in other_files(view, service):
+            is_as_new = files.directory.deploy >= restored.directory.deploy and not files.directory.is_undone
+            if is_as_new and files.payloads != restored.payloads and files.overlaps(restored):
+                raise precondition(
+                    f"service {service.name} cannot be rolled back alone, because that would change the files in "
+                    f"{files.directory.path}, which {other.name} uses too: run `swarmpy stack rollback {service.stack}`"
+                    ", or deploy the earlier files"
+                )
