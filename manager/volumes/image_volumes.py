@@ -104,7 +104,7 @@ def keep_engine_data(tx: Transaction, service: Service) -> Service:
 def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
     """Yield the tasks that must be sent to their nodes again after `commit`.
 
-    Either their service version has gained mounts for the image's VOLUME paths, or the feature level has risen.
+    Their service version has gained mounts, or their nodes must now start to report the image's VOLUME paths.
     """
     service_ids = {
         change.after.service_id
@@ -113,6 +113,9 @@ def tasks_to_resend(view: StoreView, commit: Commit) -> Iterator[Task]:
         and change.after is not None
         and (before.task, before.sent_directories) != (change.after.task, change.after.sent_directories)
     }
+    for row in commit.changes_to(SERVICES):
+        if row.before and row.after and can_keep_volumes(row.after.spec) and not can_keep_volumes(row.before.spec):
+            service_ids.add(row.id)
     # COMPAT(0.11.0): the running tasks get the rules for data when the upgrade is finalized.
     for change in commit.changes_to(CLUSTERS):
         if change.before and change.after and change.before.feature_level < change.after.feature_level:
