@@ -67,12 +67,14 @@ class Manifest(msgspec.Struct, frozen=True):
     """The project's files in a tree: the union of the archives that the stack's services mount there.
 
     Attributes:
-        replaced: the earlier files of a merge that 0.9.0 had not flushed to the disk when it wrote the record.
+        replaced: only in records of 0.9.0, the files from before its latest merge.
+        merged_in: likewise; empty if that merge was interrupted.
     """
 
     files: dict[str, ProjectFile] = {}
     layers: dict[str, Layer] = {}
     replaced: dict[str, ProjectFile | None] = {}
+    merged_in: str = ""
 
     def has(self, archive: Archive) -> bool:
         return archive.name in self.layers and self.layers[archive.name].version == archive.version
@@ -125,8 +127,8 @@ class Manifest(msgspec.Struct, frozen=True):
         return Manifest(files, layers)
 
     def recovered(self) -> Manifest:
-        """Return the manifest from before a merge that may be incomplete, so that the merge is repeated."""
-        if not self.replaced:
+        """Return the manifest from before a merge that 0.9.0 has left incomplete, so that it is repeated."""
+        if not self.replaced or self.merged_in:
             return self
         files = {path: file for path, file in (self.files | self.replaced).items() if file is not None}
         owned = {path for layer in self.layers.values() for path in layer.paths}

@@ -251,11 +251,13 @@ def test_of_two_trees_of_the_last_release_the_older_is_set_aside_whole_once_it_i
     assert node.rescued() == [("site/upload", "photo")] and not (state / "1").exists()
 
 
-def test_a_merge_that_the_last_release_had_not_flushed_is_repeated(node):
-    (node.start("a", V1) / "index.html").write_text("")
+@pytest.mark.parametrize(("merged_in", "text", "expected"), [("", "", "one"), ("boot", "saved", "saved")])
+def test_a_merge_of_the_last_release_is_repeated_only_if_it_was_interrupted(node, merged_in, text, expected):
+    (node.start("a", V1) / "index.html").write_text(text)
     manifest = node.directory / "_data/.swarmpy/1/manifest"
-    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | {"replaced": {"site/index.html": None}}))
-    assert read_files(node.start("b", V1)) == V1 and node.rescued() == []
+    record = {"replaced": {"site/index.html": None}, "merged_in": merged_in}
+    manifest.write_text(json.dumps(json.loads(manifest.read_text()) | record))
+    assert read_files(node.start("b", V1)) == V1 | {"index.html": expected} and node.rescued() == []
 
 
 def test_a_restart_does_not_read_the_archive(node):
