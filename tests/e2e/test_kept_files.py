@@ -140,7 +140,7 @@ async def test_a_start_that_hangs_on_its_old_files_recovers(swarm, tmp_path):
         tasks = await swarm.tasks(app.name)
         return any(task.id != app.task.id and task.is_endpoint and not task.closed_ports for task in tasks)
 
-    await until(serves, what="a new task listens", deadline_s=120)
+    await until(serves, what="a new task listens", deadline_s=180)
     assert len(await app.rescues()) == 1
 
 

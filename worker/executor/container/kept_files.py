@@ -50,7 +50,7 @@ MAX_ENTRIES: Final = 100_000
 SEARCH_TIMEOUT_S: Final = 10.0
 HANG_FACTOR: Final = 5
 """A start hangs if it has not listened on a port after this many times as long as the last one took."""
-MIN_HANG_S: Final = 30.0
+MIN_HANG_S: Final = 60.0
 MAX_LISTEN_S: Final = 120.0
 """A program that takes longer to listen may do so only on demand, so its next start has no deadline."""
 _log: Final = structlog.get_logger()

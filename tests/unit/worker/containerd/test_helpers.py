@@ -29,6 +29,8 @@ WORKS = {"overlayfs": "", "native": "", "btrfs": "must be a btrfs filesystem"}
     [
         ("", "", WORKS, "overlayfs"),
         ("", "", {**WORKS, "overlayfs": "no"}, "native"),
+        ("", "", {"overlayfs": "no", "btrfs": "", "zfs": "", "native": ""}, "native"),
+        ("", "btrfs", {"btrfs": ""}, "btrfs"),
         ("", "native", WORKS, "native"),
         ("native", "", WORKS, "native"),
         ("native", "native", WORKS, "native"),

@@ -119,7 +119,7 @@ async def test_what_is_set_aside_for_a_start_that_fails_or_hangs(replica, later,
     assert (replica.files(), replica.set_aside()) == (left, set_aside)
 
 
-@pytest.mark.parametrize(("listen_s", "timeout_s"), [(None, 0), (1, 30), (20, 100), (500, 0)])
+@pytest.mark.parametrize(("listen_s", "timeout_s"), [(None, 0), (1, 60), (20, 100), (500, 0)])
 async def test_a_start_is_compared_with_the_last_one(replica, listen_s, timeout_s):
     write_files(replica.layer, {"a.db": "x"})
     at = replica.harness.clock.now() + (listen_s or 5)
