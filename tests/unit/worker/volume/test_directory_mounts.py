@@ -4,8 +4,9 @@ import os
 
 import pytest
 
+from swarmpy.api.v1.host_paths_pb2 import FindPathsRequest
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
-from swarmpy.worker.volume.host_paths import PathKind, examine_directories
+from swarmpy.worker.volume.host_paths import NodePathsServicer, PathKind, examine_directories
 from tests.support.projects import write_files
 
 ROOT = "1 0 8:1 / / rw - ext4 /dev/sda1 rw\n"
@@ -45,3 +46,9 @@ async def test_only_a_regular_file_counts_as_a_local_file(tmp_path):
     os.mkfifo(tmp_path / "app.pipe")
     kinds = {f"{tmp_path}/database": PathKind.LOCAL_FILE, f"{tmp_path}/app.pipe": PathKind.OTHER}
     assert await examine_directories(kinds, DirectoryMountLog(tmp_path)) == kinds
+
+
+async def test_a_deploy_learns_that_a_regular_file_is_local(tmp_path):
+    (file := tmp_path / "app.sqlite3").touch()
+    request = FindPathsRequest(paths=[str(tmp_path), str(file), "/dev/null"])
+    assert list((await NodePathsServicer().FindPaths(request, None)).local) == [str(tmp_path), str(file)]
