@@ -36,7 +36,9 @@ async def use_token(node: Node) -> None:
 
 
 async def create_deployer_token(node: Node, stack: str) -> str:
-    return (await node.cli("token", "create", "--role", "deployer", "--stack", stack, f"{stack}-agent")).out.strip()
+    """Return a token whose services may run on the manager, the only node whose files are archived."""
+    options = ("--role", "deployer", "--stack", stack, "--allow", "managers")
+    return (await node.cli("token", "create", *options, f"{stack}-agent")).out.strip()
 
 
 async def run_with_token(node: Node, token: str, *arguments: str) -> None:

@@ -30,6 +30,8 @@ services:
     volumes: ["./pages:/pages"]
     deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 """
+NOTES_FILE: Final = PHOTOS_FILE.replace("./pages:/pages", "./notes.txt:/notes.txt")
+THEMES_FILE: Final = PHOTOS_FILE + "    x-swarmpy: {update: {canary: 1}}\n"
 DIRECTORIES_FILE: Final = """\
 services:
   app:
@@ -144,12 +146,41 @@ async def deploy_project(node: Node, root: Path) -> None:
 
 
 async def send_directory(cluster: Cluster) -> None:
-    """Send a directory of `deploy_project`'s repository, and write to it. An admin would get a bind mount instead."""
-    (file := cluster.root / "project/photos.yaml").write_text(PHOTOS_FILE)
-    deploy = ("stack", "deploy", "--resolve-image", "never", "-c", str(file), "photos")
-    await run_with_token(cluster.manager, await create_deployer_token(cluster.manager, "photos"), *deploy)
+    """Send a directory of `deploy_project`'s repository, and have its task write data there."""
+    await _send(cluster, "photos", PHOTOS_FILE, await create_deployer_token(cluster.manager, "photos"))
     (pid,) = (await wait_for_tasks(cluster, "photos_app", 1)).values()
-    await asyncio.to_thread(Path(f"/proc/{pid}/root/pages/upload.jpg").write_text, "uploaded")
+
+    async def is_data() -> bool:
+        # What a task writes during its startup does not count, so write until the startup has ended.
+        await asyncio.to_thread(Path(f"/proc/{pid}/root/pages/upload.jpg").write_text, "uploaded")
+        service = (await cluster.client.services.get("photos_app")).service
+        return any(directory.written for directory in service.sent_directories)
+
+    await until(is_data, what="the upload counts as data")
+
+
+async def change_project_file(cluster: Cluster) -> None:
+    """Send a single file without `:ro`, and have its task change it."""
+    (cluster.root / "project/notes.txt").write_text("from the project")
+    await _send(cluster, "notes", NOTES_FILE, await create_deployer_token(cluster.manager, "notes"))
+    (pid,) = (await wait_for_tasks(cluster, "notes_app", 1)).values()
+    await asyncio.to_thread(Path(f"/proc/{pid}/root/notes.txt").write_text, "from the task")
+
+
+async def begin_canary_with_files(cluster: Cluster) -> None:
+    """Leave a canary with a changed file in a writable directory, to which the tasks of both versions have written."""
+    token = await create_deployer_token(cluster.manager, "themes")
+    await _send(cluster, "themes", THEMES_FILE, token)
+    (cluster.root / "project/pages/index.html").write_text("hello again")
+    await _send(cluster, "themes", THEMES_FILE, token)
+    for number, pid in enumerate((await wait_for_tasks(cluster, "themes_app", 2)).values()):
+        await asyncio.to_thread(Path(f"/proc/{pid}/root/pages/upload-{number}.jpg").write_text, "uploaded")
+
+
+async def _send(cluster: Cluster, stack: str, text: str, token: str) -> None:
+    """Deploy a stack from `deploy_project`'s repository as a deployer. An admin would get bind mounts instead."""
+    (file := cluster.root / f"project/{stack}.yaml").write_text(text)
+    await run_with_token(cluster.manager, token, "stack", "deploy", "--resolve-image", "never", "-c", str(file), stack)
 
 
 async def deploy_directories(node: Node, root: Path) -> None:

@@ -49,7 +49,7 @@ INPUT_FIREWALL: Final = (
 )
 SPARE_NODE_COMMANDS: Final = (
     f"service create -q --name roaming {CONTAINER} --constraint node.hostname==node3"
-    " --mount source=left,target=/left pause:1",
+    " --volume-affinity prefer --mount source=left,target=/left pause:1",
     "service update -q --constraint-rm node.hostname==node3 --constraint-add node.hostname==node2 roaming",
     "service create -q --process --name visitor --constraint node.hostname==node3 -- /bin/sleep 1000",
     "service update -q --constraint-rm node.hostname==node3 visitor",

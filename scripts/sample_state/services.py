@@ -96,6 +96,19 @@ async def keep_files(cluster: Cluster) -> None:
     await until(is_continued, what="the next task gets the files")
 
 
+async def rescue_database(cluster: Cluster) -> None:
+    """Update a task that has a database in its container, so that its node saves the file in a rescued volume."""
+    await run_commands(cluster.manager, [CREATE_WRITER.replace("writer", "forgetful")])
+    (pid,) = (await wait_for_tasks(cluster, "forgetful", 1)).values()
+    await asyncio.to_thread(Path(f"/proc/{pid}/root/notes.db").write_text, "rescued rows")
+    await cluster.manager.cli("service", "update", "-q", "--env-add", "VERSION=2", "forgetful")
+
+    async def is_rescued() -> bool:
+        return any(volume.name.startswith("forgetful_rescued-") for volume in await cluster.client.volumes.list())
+
+    await until(is_rescued, what="the database is rescued")
+
+
 async def begin_handover(node: Node) -> None:
     """Move a route to a service that never becomes ready, so that the hand-over never ends."""
     await run_commands(node, [CREATE_GIVER])

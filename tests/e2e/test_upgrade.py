@@ -268,13 +268,18 @@ async def test_an_upgraded_swarm_gets_the_proxy_protocol(release: Path, buffer_b
             return [problem for status in nodes for problem in status.problems] or ["none"] if is_current else None
 
         await until(problems, what="the node serves the route")
+        pid = node.pid("haproxy")
         await start_on(node, ROOT)
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
 
         async def has_addresses() -> bool:
             return sum(bool(row.description.addresses) for row in await node.client.nodes.list()) == 1
 
+        async def has_new_haproxy() -> bool:
+            return node.pids().get("haproxy") != pid and await problems() == ["none"]
+
         await until(has_addresses, what="the upgraded node's addresses are stored")
+        await until(has_new_haproxy, what="the outdated HAProxy has been restarted")
         ports = (f"--route-proxy-protocol-http-port={proxy_http}", f"--route-proxy-protocol-https-port={proxy_https}")
         await node.cli("swarm", "update", "--route-proxy-protocol-from=192.0.2.7", *ports)
         assert await until(problems, what="the node has the setting") == ["none"]
