@@ -284,9 +284,8 @@ class Admin:
     async def run(self, command: str, status: int = 0) -> str:
         program, *args = shlex.split(command)
         if program == "pipx":
-            self.version = {f"git+file://localhost$PWD@{RELEASES[LAST_LEVEL]}": LAST_RELEASE, ".": __version__}[
-                args[-1]
-            ]
+            versions = {f"git+file://localhost$PWD@{RELEASES[level]}": name for name, level in LEVELS.items()}
+            self.version = (versions | {".": __version__})[args[-1]]
             return ""
         args = [str(self._archives[self.version]) if word == "--assemble" else word for word in args]
         cli = (str(self._home / self.version / "current/bin" / program), "--state-dir", str(self._node.state_dir))
@@ -313,7 +312,12 @@ async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node
     older = make_release(tmp_path / "older", version, sources=sources_of(version, tmp_path_factory))
     async with installed_cluster(older, older, spec=SLOW_HEARTBEAT_SPEC) as cluster:
         manager, worker = cluster.nodes
-        admin = Admin(manager, {version: older, LAST_RELEASE: last, __version__: old}, version)
+        archives = {version: older, LAST_RELEASE: last, __version__: old}
+        if version != "0.8.0":
+            archives["0.8.0"] = make_release(
+                tmp_path / "between", "0.8.0", sources=sources_of("0.8.0", tmp_path_factory)
+            )
+        admin = Admin(manager, archives, version)
         await admin.run(f"swarmpy service create --name web --mode global {shlex.join(SLEEP)}")
         tasks = await wait_for_tasks(cluster, "web", 2)
         pids = [node.pids() for node in cluster.nodes]
@@ -358,7 +362,7 @@ async def test_older_swarm_is_refused_follows_the_steps_and_then_upgrades_a_node
         await until(shows_reason, what="the new task waits")
         for command in quoted_commands(issue.fix):
             await admin.run(command)
-        assert (await versions(cluster), count_switches(cluster)) == ([__version__] * 2, [2, 1])
+        assert (await versions(cluster), count_switches(cluster)) == ([__version__] * 2, [len(archives) - 1, 1])
         await wait_for_tasks(cluster, "later", 1)
         assert (await wait_for_tasks(cluster, "web", 2), await outdated_issues(cluster)) == (tasks, [])
 

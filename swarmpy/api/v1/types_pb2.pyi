@@ -3930,6 +3930,7 @@ class Task(_message.Message):
     MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     FOLLOWS_UNHEALTHY_FIELD_NUMBER: _builtins.int
     KEPT_FILES_FIELD_NUMBER: _builtins.int
+    SHARED_DATABASE_FIELD_NUMBER: _builtins.int
     CONTINUES_FIELD_NUMBER: _builtins.int
     IS_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
     id: _builtins.str
@@ -3975,6 +3976,8 @@ class Task(_message.Message):
     missed_deadlines: _builtins.int
     follows_unhealthy: _builtins.bool
     kept_files: Global___KeptFiles.ValueType
+    shared_database: _builtins.str
+    """only in rows that 0.9.0 has stored"""
     continues: _builtins.str
     """the earlier task whose container's files this task gets, if both are on one node"""
     is_left_behind: _builtins.bool
@@ -4051,12 +4054,13 @@ class Task(_message.Message):
         missed_deadlines: _builtins.int = ...,
         follows_unhealthy: _builtins.bool = ...,
         kept_files: Global___KeptFiles.ValueType = ...,
+        shared_database: _builtins.str = ...,
         continues: _builtins.str = ...,
         is_left_behind: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "shared_database", b"shared_database", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015

@@ -26,6 +26,8 @@ MANUAL: Final = "docs/reference/upgrading.md"
 
 # pip makes its own clone for this URL, so the user's checkout is left alone. Debian 12's pipx requires the host name.
 _INSTALL_LAST_CLI: Final = f'pipx install --force "git+file://localhost$PWD@{LAST_RELEASE_COMMIT}"'
+# The last release upgrades only from 0.8.0, which upgrades from any release.
+_INSTALL_0_8_CLI: Final = 'pipx install --force "git+file://localhost$PWD@33a3cf97"'
 _INSTALL_THIS_CLI: Final = "pipx install --force ."
 _UPGRADE: Final = "swarmpy swarm upgrade --assemble"
 _FINALIZE: Final = "swarmpy swarm upgrade --finalize"
@@ -105,6 +107,8 @@ def _commands(old: Collection[Node], last: Upgrade | None) -> Iterator[str]:
     is_unfinalized = last is not None and last.state in (UpgradeState.UPGRADING, UpgradeState.UPGRADED)
     if is_unfinalized:
         yield _FINALIZE
+    if any(version_key(node.description.engine_version) < version_key("0.8.0") for node in old):
+        yield from (_INSTALL_0_8_CLI, _UPGRADE, _FINALIZE)
     if old or not is_unfinalized:
         yield from (_INSTALL_LAST_CLI, _UPGRADE, _FINALIZE, _INSTALL_THIS_CLI)
     yield _UPGRADE

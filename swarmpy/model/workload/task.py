@@ -235,6 +235,7 @@ class Task(Model, frozen=True):
     missed_deadlines: int = 0
     follows_unhealthy: bool = False
     kept_files: KeptFiles = KeptFiles.NONE
+    shared_database: str = ""  # only in rows that 0.9.0 has stored
     continues: str = ""
     is_left_behind: bool = False
 

@@ -14,6 +14,7 @@ from swarmpy.model.states import NodeState
 from tests.support.pages import blocks
 
 UPGRADE, FINALIZE = "swarmpy swarm upgrade --assemble", "swarmpy swarm upgrade --finalize"
+VIA_0_8 = [f'pipx install --force "git+file://localhost$PWD@{RELEASES[12]}"', UPGRADE, FINALIZE]
 VIA_LAST = [
     f'pipx install --force "git+file://localhost$PWD@{LAST_RELEASE_COMMIT}"',
     UPGRADE,
@@ -55,9 +56,10 @@ def test_steps_name_the_commit_of_the_last_release_and_fit_the_output_of_a_self_
 @pytest.mark.parametrize(
     ("version", "state", "expected"),
     [
-        ("0.6.0", None, [*VIA_LAST, UPGRADE]),
-        ("0.6.0", UpgradeState.FINALIZED, [*VIA_LAST, UPGRADE]),
-        ("0.6.0", UpgradeState.UPGRADED, [FINALIZE, *VIA_LAST, UPGRADE]),
+        ("0.7.0", None, [*VIA_0_8, *VIA_LAST, UPGRADE]),
+        ("0.8.0", None, [*VIA_LAST, UPGRADE]),
+        ("0.8.0", UpgradeState.FINALIZED, [*VIA_LAST, UPGRADE]),
+        ("0.8.0", UpgradeState.UPGRADED, [FINALIZE, *VIA_LAST, UPGRADE]),
         (LAST_RELEASE, UpgradeState.UPGRADED, [FINALIZE, UPGRADE]),
     ],
 )
@@ -68,7 +70,7 @@ def test_steps_start_where_the_swarm_is(version: str, state: UpgradeState | None
 
 def test_manual_shows_the_steps_that_are_printed() -> None:
     (block,) = [block for block in blocks(MANUAL) if LAST_RELEASE_COMMIT in block.text]
-    assert [command.text for command in block.commands()] == commands(explain_steps([node("m", "0.6.0")], None))
+    assert [command.text for command in block.commands()] == commands(explain_steps([node("m", "0.8.0")], None))
 
 
 def test_nodes_without_an_archive_get_steps_by_hand() -> None:
