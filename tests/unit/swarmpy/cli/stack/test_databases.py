@@ -68,7 +68,7 @@ async def test_no_warning_unless_a_task_loses_a_database(project, reported, web,
 
 async def test_a_database_that_is_found_only_when_its_task_stops_gets_the_warning_too(project, reported):
     err = io.StringIO()
-    databases = UnsavedDatabases(Session(out=err, err=err, environ={}), project.api.admin, "shop", is_protected=True)
+    databases = UnsavedDatabases(Session(out=err, err=err, environ={}), project.api.admin, "shop")
     (service,) = project.api.store.view().find(SERVICES, "name", "shop_web")
     step = DeployStep(DeployAction.UPDATE, service.name, service, with_image(service.spec, "x:2"))
     await databases.inspect_before([step])
