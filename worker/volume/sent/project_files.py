@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import itertools
 import os
 import posixpath
+import socket
 import stat
+from pathlib import Path
 from typing import Final
 
 from swarmpy.model.storage.written_files import is_process_file
@@ -36,15 +39,28 @@ def find_change(tree: Tree, top: str, project: Version) -> str:
     return ""
 
 
-def clear_process_files(tree: Tree, location: str, project: Version) -> None:
+def clear_process_files(tree: Tree, location: str, project: Version, *, is_shared: bool) -> None:
     """Delete the PID files and sockets below `location`, which would keep a program from starting.
 
-    No task may be running there, since such a file may be its lock.
+    With `is_shared`, another task may be running there, and what it holds stays.
     """
     for path in itertools.islice(tree.files_below(location), _MAX_CLEARED_ENTRIES):
         status = None if path in project else tree.status(path)
-        if status is not None and is_process_file(posixpath.basename(path), status.st_mode, status.st_size):
+        if status is None or not is_process_file(posixpath.basename(path), status.st_mode, status.st_size):
+            continue
+        if not (is_shared and _may_be_held(tree, path)):
             tree.remove(path)
+
+
+def _may_be_held(tree: Tree, path: str) -> bool:
+    """Return whether a socket has a listener, or a file is locked. PostgreSQL's file and Chrome's link are locks."""
+    with contextlib.suppress(FileNotFoundError, NotADirectoryError), tree.pinned(path) as (pinned, status):
+        if stat.S_ISSOCK(status.st_mode):
+            with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as probe:
+                return probe.connect_ex(str(pinned)) != errno.ECONNREFUSED
+        if stat.S_ISREG(status.st_mode) and not path.endswith("/postmaster.pid"):
+            return f":{status.st_ino} " in Path("/proc/locks").read_text()
+    return True
 
 
 def grant_access(tree: Tree, path: str, access: Access, *, is_shared: bool) -> None:

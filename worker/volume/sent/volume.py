@@ -115,8 +115,8 @@ class SentVolume:
             for path in prepared.paths_below(archive.location):
                 grant_access(self._files, path, archive.access, is_shared=is_shared)
             self._save(prepared)
-        if archive.access.directory_mode and not is_shared:
-            clear_process_files(self._files, archive.location, self._manifest.files)
+        if archive.access.directory_mode:
+            clear_process_files(self._files, archive.location, self._manifest.files, is_shared=is_shared)
 
     def _takes(self, archive: Archive) -> bool:
         """Return whether to merge an archive. An outdated one only fills a new volume, or an unchanged file."""

@@ -1,4 +1,5 @@
 import errno
+import fcntl
 import itertools
 import json
 import os
@@ -83,17 +84,24 @@ def test_a_replaced_file_is_set_aside_whatever_its_name(node, name):
     assert node.rescued() == [(f"site/{name}", "changed")]
 
 
-def test_pid_files_and_sockets_are_cleared_only_while_no_task_runs(node):
-    site = node.start("a", V1 | {"tracked.pid": "1"})
+@pytest.mark.parametrize("lock", [fcntl.flock, fcntl.lockf])
+def test_a_start_clears_pid_files_and_sockets_except_those_that_a_running_task_holds(node, lock):
+    files, held = V1 | {"tracked.pid": "1"}, {"locked.pid", "postmaster.pid", "SingletonLock", "live.sock"}
+    site = node.start("sidekiq", files, service="jobs")
     (site / "tmp").mkdir()
     (site / "tmp/server.pid").write_text("1")
+    (site / "tmp/postmaster.pid").write_text("1")
     (site / "SingletonLock").symlink_to("old-host-7")
-    with socket.socket(socket.AF_UNIX) as server:
-        server.bind(str(site / "app.sock"))
-    node.start("b", V1 | {"tracked.pid": "1"})
-    assert {"server.pid", "SingletonLock", "app.sock"} < {path.name for path in site.rglob("*")}
+    with socket.socket(socket.AF_UNIX) as live, socket.socket(socket.AF_UNIX) as dead:
+        live.bind(str(site / "live.sock"))
+        live.listen()
+        dead.bind(str(site / "dead.sock"))
+        with (site / "locked.pid").open("w") as locked:
+            lock(locked, fcntl.LOCK_EX)
+            node.start("rails", files)
+    assert {path.name for path in site.rglob("*")} - files.keys() == {"tmp", *held}
     node.power_off()
-    site = node.start("c", V1 | {"tracked.pid": "1"})
+    site = node.start("rails again", files)
     assert {path.name for path in site.rglob("*")} - V1.keys() == {"tmp", "tracked.pid"}
 
 
