@@ -129,6 +129,7 @@ async def test_snapshot_of_an_earlier_release_is_restored(archive: Path) -> None
 def _assert_nothing_lost(stored, found) -> None:
     """No new version of a service appears either, which is what would restart its tasks."""
     _remove_new_image_volume(stored, found)
+    _remove_new_project_volumes(stored, found)
     lasting = {table: stored[table] for table in LASTING_TABLES if table in stored}
     for table, fields in LASTING_FIELDS.items():
         rows = stored.get(table, {}).items()
@@ -145,6 +146,15 @@ def _remove_new_image_volume(stored, found) -> None:
             service["image_volumes"] = []
             mounts = found["service_versions"][f"{key}.{service['spec_version']}"]["task"]["container"]["mounts"]
             assert mounts.pop()["source"].startswith("files-anonymous-")
+
+
+def _remove_new_project_volumes(stored, found) -> None:
+    """A version gains the mount of a project directory's volume when that directory begins to count as data."""
+    for key, version in stored["service_versions"].items():
+        targets = {directory["target"] for directory in version.get("sent_directories", ())}
+        if targets and not version["task"]["container"]["mounts"]:
+            mounts = found["service_versions"][key]["task"]["container"]["mounts"]
+            mounts[:] = [mount for mount in mounts if not (mount["target"] in targets and "_files-" in mount["source"])]
 
 
 async def _until_leading(node: Node) -> None:
