@@ -193,13 +193,16 @@ def repoint(
         if _key(claim) in newest and claim.node_id != node.id:
             _put(tx, replace(claim, is_superseded=True, is_pinned=False))
     unclaimed = set(volumes).difference(claim.source for claim in claims)
+    filled = {claim.source for claim in claims if claim.node_id == old_node_id and claim.has_data}
     for old in (*newest.values(), *(VolumeClaim("", "", ANY_SLOT, volume, "") for volume in sorted(unclaimed))):
         copy, new = volumes[old.source], _pinned(old.owner, old.source, node.id, node.name)
         known = replace(copy, is_empty=False) if copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
         origin = named.get(_key(old), old)
         new = replace(new, is_local=origin.is_local, is_local_file=origin.is_local_file)
-        _put(tx, replace(new, used_at=used_at, copy=known, hostname=claimed_hostname(tx, origin), image=origin.image))
+        # The volume was removed, and another service has filled it again, under another hostname.
+        hostname = "" if origin.is_void and old.source in filled else claimed_hostname(tx, origin)
+        _put(tx, replace(new, used_at=used_at, copy=known, hostname=hostname, image=origin.image))
 
 
 def take_over(tx: Transaction, adoption: Adoption, node: Node, copies: Mapping[str, VolumeCopy]) -> None:
