@@ -15,7 +15,7 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.hostnames import claimed_hostname
-from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate
+from swarmpy.manager.volumes.location import Slot, claims_by, is_orphaned, locate, newest_first
 from swarmpy.manager.volumes.reports import later_copy, left_behind_copy, with_reports
 from swarmpy.manager.volumes.users import VolumeUser, claim_users, claims_on, current_claims, volume_users
 from swarmpy.model.cluster.node import Node
@@ -199,6 +199,9 @@ def repoint(
         known = replace(copy, is_empty=False) if copy.is_known else None
         used_at = _after_assigned_tasks(old, users)
         origin = named.get(_key(old), old)
+        if origin.is_void and is_orphaned(tx, origin):  # a renamed service may have filled the volume again
+            heirs = (claim for claim in named.values() if (claim.source, claim.slot) == (old.source, old.slot))
+            origin = next((claim for claim in newest_first(heirs) if claim.has_data), origin)
         new = replace(new, is_local=origin.is_local, is_local_file=origin.is_local_file)
         # The volume was removed, and another service has filled it again, under another hostname.
         hostname = "" if origin.is_void and old.source in filled else claimed_hostname(tx, origin)
