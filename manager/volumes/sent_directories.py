@@ -28,16 +28,15 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import features
 from swarmpy.model.deploys.deploy_run import DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
-from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, WRITABLE_ARCHIVE, archives, split_payload_id
 from swarmpy.model.spec.service_spec import FileReference, TaskSpec
 from swarmpy.model.states import TaskState, VolumeAffinity
-from swarmpy.model.storage.mounts import is_single_replica, local_mounts
 from swarmpy.model.storage.sent_directories import (
     ROOT_LABEL,
     SentDirectory,
-    is_within,
+    is_held_for_backups,
     merged_volumes,
+    with_root,
     with_sent_volumes,
 )
 from swarmpy.model.storage.unsaved_files import MAX_PATH_LENGTH
@@ -164,7 +163,8 @@ def _describe(
             path = "/".join(filter(None, (root, mount.options.get("subpath"))))
             directory = replace(directory, path=path, root=root, data_volume=mount.source)
         elif not directory.root and service.stack:
-            directory = _with_root(view, service, directory, labels.get(ROOT_LABEL, ""))
+            stack = (found for other in _stack_services(view, service) for found in other.sent_directories)
+            directory = with_root(directory, labels.get(ROOT_LABEL, ""), service.sent_directories, stack)
         if target not in known and directory.root and cluster_level(view) >= features.DATA_RULES:  # COMPAT(0.11.0)
             directory = _with_deploy(view, service, version, directory, is_rollback=is_rollback)
         yield directory
@@ -185,25 +185,6 @@ def _with_deploy(
     if is_rollback and earlier:
         return replace(directory, deploy=max(old.directory.deploy for old in earlier), is_undone=True)
     return replace(directory, deploy=_deploy_number(view, service))
-
-
-def _with_root(view: StoreView, service: Service, directory: SentDirectory, outer: str) -> SentDirectory:
-    """Return a directory with the path whose volume keeps it. `outer` is the writable one that the client found above.
-
-    A path stays in the volume in which the stack has it, since another one would lack its data.
-    """
-    old = next((old for old in service.sent_directories if old.target == directory.target), None)
-    if old is not None and directory.read_only and not outer and not (old.read_only and old.root):
-        return directory  # it has got `:ro`, and so may the stack's other mounts, later in this deploy
-    if old is not None and old.is_held and not old.data_volume and (outer or not directory.read_only):
-        return replace(directory, path=old.path, root=old.root)  # the directory or the stack file may have moved
-    others = (known for other in (service, *_stack_services(view, service)) for known in other.sent_directories)
-    written = [known for known in others if known.root and not known.read_only and not known.data_volume]
-    for path in (directory.path, outer) if is_within(directory.path, outer) else (directory.path,):
-        if root := next((known.root for known in written if known.path == path), ""):
-            return replace(directory, root=root)
-    root = outer if is_within(directory.path, outer) else "" if directory.read_only else directory.path
-    return replace(directory, root=root)
 
 
 def _modification_time(
@@ -242,12 +223,10 @@ def _with_data(
         paths = (directory.path_in_task(path.removeprefix("/")) for path in found)
         if path := next((path for path in paths if path and path.isprintable()), ""):
             written[node_id] = known.written.get(node_id, path[: 2 * MAX_PATH_LENGTH])
-    # A backup policy can have no other purpose, and a restore needs the mount before the file has been changed.
-    is_backed_up = spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not local_mounts(spec.task)
     is_held = (
         known.is_held
         or bool(written)
-        or (is_backed_up and is_single_replica(spec) and not directory.read_only)
+        or is_held_for_backups(spec, directory)
         or (not service.sent_directories and any(claim.has_data for claim in claims_by(view, "volume", volume)))
         or _is_directory(view, archives(version.task.container)[directory.target][0].payload)
     )

@@ -6,8 +6,10 @@ keys that change each behavior.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
+
+from msgspec.structs import replace
 
 from swarmpy.compose.pull_policy import PullPolicy, keeps_digest
 from swarmpy.model.cluster.node import Node
@@ -61,12 +63,14 @@ class StackDirectories(NamedTuple):
 
     `spread` names the services whose replicas stay on several nodes, although they write to the same data. `writers`
     has the services of other stacks that write to this stack's volumes or paths.
+    `with_data` has the project directories in which the stack file names a data directory, such as `./media`.
     """
 
     local: Collection[str] = ()
     shared: Collection[str] = ()
     spread: Collection[str] = ()
     writers: Collection[Service] = ()
+    with_data: Collection[str] = ()
 
 
 def describe_service(
@@ -115,31 +119,78 @@ def _failover(
     service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
 ) -> str:
     spec = service.effective_spec
-    groups = sharing_services([other.spec for other in stack], directories.shared, nodes)
-    group = next((group for group in groups if service.spec in group.specs), None)
-    members = [service] if group is None else [other for other in stack if other.spec in group.specs]
+    if waiting := describe_waiting(service, stack, nodes, directories):
+        roots = sorted(_unwritten_roots(service, stack).difference(directories.with_data))
+        read_only = [_without_roots(other, roots) for other in stack]
+        if roots and not describe_waiting(_without_roots(service, roots), read_only, nodes, directories):
+            return f"{_WAITS} (mount {', '.join(roots)} with :ro if no task writes there)"
+        return waiting
+    if spec.mode.kind.is_global:
+        return "still runs on the others"
+    members, shared = _group(service, stack, nodes, directories)
+    is_shared = any(writes_to(member.effective_spec, volume) for member in members for volume in shared)
+    moves = f"moves{_describe_moved_data(spec, directories.local, is_shared=is_shared)}"
+    if service.at_most_one:
+        return f"{moves} once the node is known to be off"
+    return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
+
+
+def describe_waiting(
+    service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
+) -> str:
+    """Return the table's cell for a service that waits for its node if that fails; empty if it does not wait."""
+    spec = service.effective_spec
+    members, shared = _group(service, stack, nodes, directories)
     if sum(all(can_run_on(member.spec, node) for member in members) for node in nodes) <= 1:
         return f"{_WAITS} (no other node{' fits' if len(nodes) > 1 else ''})"
     if spec.mode.kind.is_global:
-        return "still runs on the others"
+        return ""
     gathering = gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL))
-    if group is None and gathering and service.name not in directories.spread:
-        return f"{_WAITS} (all replicas share {', '.join(gathering)})"
+    if not shared and gathering and service.name not in directories.spread:
+        return f"{_WAITS} (all replicas share {_describe_sources(service, gathering)})"
     for source in (source for member in members for source in shareable_volumes(member.spec, directories.local)):
         is_followed = any(writes_to(other.spec, source) and not _may_leave(other.spec) for other in directories.writers)
         if is_followed and not any(writes_to(member.spec, source) for member in members):
             return f"{_WAITS} (follows {source})"
-    shared = () if group is None else group.volumes
     writers = [member for member in members if any(writes_to(member.effective_spec, one) for one in shared)]
     if any(
         _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
     ):
         own = [volume for volume in shared if volume in shareable_mounts(spec.task, shared)]
-        return f"{_WAITS} (shares {', '.join(own)})" if own else _WAITS
-    moves = f"moves{_describe_moved_data(spec, directories.local, is_shared=bool(writers))}"
-    if service.at_most_one:
-        return f"{moves} once the node is known to be off"
-    return f"{moves} after {JOB_WAIT_S / 60:.0f} minutes" if spec.mode.kind.is_job else moves
+        return f"{_WAITS} (shares {_describe_sources(service, own)})" if own else _WAITS
+    return ""
+
+
+def _group(
+    service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
+) -> tuple[list[Service], Sequence[str]]:
+    """Return the services that run on one node with this one, itself included, and the volumes that they share."""
+    for group in sharing_services([other.with_volumes(other.spec) for other in stack], directories.shared, nodes):
+        if service.name in (names := {spec.name for spec in group.specs}):
+            return [other for other in stack if other.name in names], group.volumes
+    return [service], ()
+
+
+def _describe_sources(service: Service, sources: Iterable[str]) -> str:
+    paths = {found.volume(service.stack): found.root for found in service.sent_directories if found.is_held}
+    return ", ".join(paths.get(source, source) for source in sources)
+
+
+def _unwritten_roots(service: Service, stack: Sequence[Service]) -> set[str]:
+    """Return the service's writable project directories that no task has written to, and that have no backups."""
+    used = {
+        found.root
+        for other in stack
+        for found in other.sent_directories
+        if found.written or found.data_volume or (other.spec.backup and not found.read_only)
+    }
+    return {found.root for found in service.sent_directories if found.is_held} - used
+
+
+def _without_roots(service: Service, roots: Collection[str]) -> Service:
+    return replace(
+        service, sent_directories=tuple(found for found in service.sent_directories if found.root not in roots)
+    )
 
 
 def _describe_moved_data(spec: ServiceSpec, directories: Collection[str], *, is_shared: bool) -> str:

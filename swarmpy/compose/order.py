@@ -9,9 +9,12 @@ from graphlib import CycleError, TopologicalSorter
 from heapq import heappop, heappush
 from typing import TYPE_CHECKING, TypeVar
 
+from msgspec.structs import replace
+
 from swarmpy.compose.pull_policy import PullPolicy
 from swarmpy.errors import invalid
-from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.sent_directories import SentDirectory, with_sent_volumes
 from swarmpy.model.workload.service import SourceRevision
 
 if TYPE_CHECKING:  # the managers import this module too, and should not load the YAML parser
@@ -34,6 +37,7 @@ class StackService:
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
         source: the Git commit to record with a new version of the service.
+        sent_directories: what the leader is expected to record about the project's files in the service.
     """
 
     short: str
@@ -48,6 +52,13 @@ class StackService:
     pull_policy: PullPolicy = PullPolicy.DEFAULT
     is_awaited: bool = False
     blank_in_shell: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
+    sent_directories: tuple[SentDirectory, ...] = ()
+
+    @property
+    def mounted_spec(self) -> ServiceSpec:
+        """The spec with the volumes of its writable project directories. It is for predictions, and is never sent."""
+        task = with_sent_volumes(self.spec.task, self.spec.labels.get(STACK_LABEL, ""), self.sent_directories)
+        return self.spec if task is self.spec.task else replace(self.spec, task=task)
 
 
 def find_cycle(after: Mapping[T, Iterable[T]]) -> tuple[T, ...]:

@@ -35,7 +35,7 @@ def keep_protection(stack: ConvertedStack, existing: Iterable[Service]) -> tuple
                 spec = replace(spec, backup=before.backup)
                 _check_fit(spec)
                 notes.append(_note(spec, "backups", "backup", "{schedule: none}"))
-            if _keeps_affinity(spec, before):
+            if _keeps_affinity(service.mounted_spec, before):
                 placement = replace(spec.task.placement, volume_affinity=VolumeAffinity.REQUIRE)
                 spec = replace(spec, task=replace(spec.task, placement=placement))
                 notes.append(_note(spec, "volume affinity require", "volume_affinity", "prefer"))

@@ -13,7 +13,6 @@ from swarmpy.deploy.changes import PlannedChange
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, payload_id
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.util.units import human_bytes
 
 if TYPE_CHECKING:
@@ -66,7 +65,7 @@ async def send_parts(
         row = existing.get((part.kind.noun, part.name))
         if row is not None and row.payload == part.stored_payload:
             payloads[part.name] = row.payload
-            if planned is None and part.spec.labels.get(ROOT_LABEL) not in (None, row.spec.labels.get(ROOT_LABEL)):
+            if planned is None and not part.spec.labels.items() <= row.spec.labels.items():
                 await client.secrets.update(row.id, part.spec, labels_only=True)
             continue
         changed.append(part)

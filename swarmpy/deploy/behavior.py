@@ -11,6 +11,7 @@ from swarmpy.compose.behavior import HEADINGS, ServiceBehavior, StackDirectories
 from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.deploy.compose_defaults import new_service
 from swarmpy.deploy.databases import new_engine_volumes
+from swarmpy.deploy.packing.project_volumes import SHARED_LABEL
 from swarmpy.deploy.shared_volumes import other_stacks_writers
 from swarmpy.deploy.state import list_stack_services, task_nodes
 from swarmpy.model.deploys.single_writers import has_remote_database, is_single_database
@@ -18,6 +19,7 @@ from swarmpy.model.placement.shared_volumes import GROUP_LABEL, gathering_mounts
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.storage.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
 from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.model.workload.service import Service
 
 if TYPE_CHECKING:
@@ -48,8 +50,11 @@ class StackBehavior:
         self._policies = {
             service.spec.name: service.pull_policy for service in request.whole or request.desired.services
         }
+        self._sent = {service.spec.name: service.sent_directories for service in request.desired.services}
         shared = {path for service in request.desired.services for path in listed_in(service.spec, GROUP_LABEL)}
-        self._directories = StackDirectories(request.directories, shared)
+        parts = (item.spec.labels for item in request.data if item.archive and item.spec is not None)
+        with_data = {labels.get(ROOT_LABEL, "") for labels in parts if SHARED_LABEL in labels}
+        self._directories = StackDirectories(request.directories, shared, with_data=with_data)
         self._nodes: Sequence[Node] = ()
         self._declared: dict[str, tuple[str, ...] | None] = {}  # the VOLUME paths of each service's image
         self._expected: list[Service] = []
@@ -89,7 +94,7 @@ class StackBehavior:
         return self._changed(self._expected, stored) if found else []
 
     async def _spread_services(self, existing: Sequence[Service]) -> set[str]:
-        sharing = (service for service in existing if gathering_mounts(service.spec, self._directories.local))
+        sharing = (service for service in existing if gathering_mounts(service.effective_spec, self._directories.local))
         return {name for name, node_ids in (await task_nodes(self._client, sharing)).items() if len(node_ids) > 1}
 
     async def _with_spec(self, deployed: Service | None, spec: ServiceSpec) -> Service:
@@ -103,7 +108,9 @@ class StackBehavior:
         if can_keep_volumes(spec):
             paths.update(unnamed_data_paths(spec.task, declared or ()))
         service = deployed or new_service(self._cluster, spec)
-        service = msgspec.structs.replace(service, spec=spec, image_volumes=tuple(sorted(paths)))
+        service = msgspec.structs.replace(
+            service, spec=spec, image_volumes=tuple(sorted(paths)), sent_directories=self._sent[spec.name]
+        )
         is_remote = service.has_remote_database or has_remote_database(service.effective_spec)
         return msgspec.structs.replace(service, has_remote_database=is_remote and is_single_database(spec))
 

@@ -23,6 +23,7 @@ from swarmpy.deploy.packing.bind_mounts import (
 )
 from swarmpy.deploy.packing.project_files import MountSource, Project
 from swarmpy.deploy.packing.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
+from swarmpy.deploy.sent_directories import with_sent_directories
 from swarmpy.errors import SwarmError
 
 if TYPE_CHECKING:
@@ -44,7 +45,7 @@ async def resolve_bind_mounts(
 ) -> DeployRequest:
     """Return the request with volumes and uploads in place of the project's paths. Nothing is sent yet."""
     request = _map_services(request, volumes.with_volumes)
-    request = await _resolve_uploads(listener, client, request, existing, found, volumes.refusals)
+    request = await _resolve_uploads(listener, client, request, existing, found, volumes)
     return _map_services(request, volumes.with_nested_volumes)
 
 
@@ -59,14 +60,15 @@ async def _resolve_uploads(
     request: DeployRequest,
     existing: Sequence[Service],
     found: StackDiagnostics,
-    refusals: Mapping[str, str],
+    volumes: ProjectVolumePlan,
 ) -> DeployRequest:
     binds = [bind for service in request.desired.services for bind in bind_mounts(service)]
-    if not binds:
+    chosen = {service.short for service in request.desired.services}
+    uploaded = [bind for bind in volumes.merged if bind.service.short in chosen]
+    if not binds and not uploaded:
         return request
     project = Project(request.images.directory, request.working_directory, Path.home(), request.environ)
     planner = _MountPlanner(client, request, project, await _fetch_deployed(client, binds, existing))
-    uploaded = []
     notes = StackDiagnostics()  # kept apart so that --strict ignores them: these mounts may work
     for bind, decision in await planner.decide(binds):
         if decision.upload:
@@ -76,7 +78,7 @@ async def _resolve_uploads(
         elif decision.warning:
             notes.warn(bind.node, bind.path, decision.warning)
     specs = {service.name: service.effective_spec for service in existing}
-    builder = UploadBuilder(request.name, project, request.desired.services, found, specs, refusals)
+    builder = UploadBuilder(request.name, project, request.desired.services, found, specs, volumes)
     built = await asyncio.to_thread(builder.build, uploaded)
     for bind, upload in built:
         for warning in upload_warnings(bind, upload.files):
@@ -87,8 +89,19 @@ async def _resolve_uploads(
         listener.warn(f"Warning: {warning}")
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
-    services = [with_uploads(service, built) for service in request.desired.services]
+    own = [(bind, upload) for bind, upload in built if bind.source not in volumes.volumes]
+    services = with_sent_directories(
+        [with_uploads(service, built) for service in request.desired.services], own, existing
+    )
     return replace(request, desired=replace(request.desired, services=services), data=data)
+
+
+async def find_uploads(
+    client: Client, request: DeployRequest, project: Project, existing: Sequence[Service], binds: Sequence[BindMount]
+) -> list[BindMount]:
+    """Return those of `binds` that a deploy of their services would upload, unless they became volumes."""
+    planner = _MountPlanner(client, request, project, await _fetch_deployed(client, binds, existing))
+    return [bind for bind, decision in await planner.decide(binds) if decision.upload]
 
 
 async def _fetch_deployed(

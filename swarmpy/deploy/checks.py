@@ -27,6 +27,7 @@ from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
+from swarmpy.deploy.sent_directories import find_shared_canary_files, with_mounted_specs
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
@@ -58,7 +59,7 @@ async def check_stack(
     adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
         request = await apply_adoption(listener, request, adoption, existing, resolver)
-    volumes = await plan_project_volumes(client, request, existing)
+    volumes = await plan_project_volumes(client, request, existing, cluster.feature_level)
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
     request = await locate_directories(listener, client, request, existing)
     request = without_second_writers(listener, request)
@@ -66,6 +67,7 @@ async def check_stack(
         await check_first_use(client, request, existing, adoption)
     reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
     review = await review_request(listener, client, request, existing, resolver)
+    review.errors += find_shared_canary_files(review.stack.services, existing)
     review.errors += _check_misplaced_keys(request, existing)
     review.errors += refuse_filled_variables(request.desired.services, existing)
     review.errors += await refuse_new_protections(client, cluster, request.desired)
@@ -74,7 +76,8 @@ async def check_stack(
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
     await _check_limits(client, request, review.stack.services, existing)
     after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
-    group_labels = await check_shared_volumes(listener, client, request, after.services, existing, found)
+    mounted = [replace(service, spec=service.mounted_spec) for service in after.services]
+    group_labels = await check_shared_volumes(listener, client, request, mounted, with_mounted_specs(existing), found)
     notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:
@@ -125,6 +128,9 @@ def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> 
 def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[StackService]:
     """Return the deployed services that the user has not chosen, with the specs that they keep."""
     chosen = {service.short for service in request.desired.services}
-    specs = {service.name: service.spec for service in existing}
-    others = (service for service in request.whole if service.short not in chosen and service.spec.name in specs)
-    return [replace(service, spec=specs[service.spec.name]) for service in others]
+    deployed = {service.name: service for service in existing}
+    return [
+        replace(service, spec=kept.spec, sent_directories=kept.sent_directories)
+        for service in request.whole
+        if service.short not in chosen and (kept := deployed.get(service.spec.name))
+    ]

@@ -83,7 +83,9 @@ class KeptImages:
         tag = spec.task.container.image
         if not tag or "@" in tag or is_swarm_image(tag):
             return ""
-        has_data = deployed is None or any(writable_mounts(version.task) for version in (spec, deployed.effective_spec))
+        has_data = deployed is None or any(
+            writable_mounts(version.task) for version in (service.mounted_spec, deployed.effective_spec)
+        )
         keeps = keeps_digest(tag, service.pull_policy, has_data=has_data)
         if deployed is None:
             old = (await self._client.services.check(spec)).data_image if keeps else ""

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from swarmpy.client.manager_check import require_current_managers
 from swarmpy.compose.diff.diff import diff_specs, replaces_tasks
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_deploy
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.admission import admit_stack
 from swarmpy.deploy.behavior import StackBehavior
 from swarmpy.deploy.changes import PlannedChange
@@ -31,6 +32,7 @@ from swarmpy.deploy.preparation import (
 )
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.model.states import ModeKind, enum_name
+from swarmpy.model.workload.project_files import changed_directories
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -148,6 +150,8 @@ def _service_change(step: DeployStep, networks: Mapping[str, str], *, show_value
             replaces = replaces_tasks(service.spec, spec)
             effect = "its tasks are replaced" if replaces else "its tasks keep running"
             effect += "".join(f", and {path} is carried over into a new volume" for path in carried_paths(step))
+            if merged := [files.directory.target for files in changed_directories(service, spec)]:
+                effect += f", and running tasks see the new files in {join_words(merged)} at once"
             keys = diff_specs(service.spec, spec, networks, hide_values=not show_values)
             yield PlannedChange(step.action, "service", name, effect, replaces, keys)
 

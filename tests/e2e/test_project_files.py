@@ -207,3 +207,32 @@ async def test_a_missing_directory_becomes_a_volume_that_its_users_can_write_to(
     assert "starts empty" not in await run(deploy)
     assert await run("service exec blog_web cat /app/data/rows /app/data/logs/app/log") == "row\nline\n"
     await run("stack rm blog")
+
+
+MEDIA_COMPOSE = (
+    DATA_COMPOSE.partition("services:")[0]
+    + """
+services:
+  nginx: {<<: *box, user: "101", volumes: ["./var/media:/media:ro"]}
+  web: {<<: *box, user: "1000", volumes: [".:/app", "../plugins:/plugins"], depends_on: [nginx]}
+""".replace("<<: *box,", "<<: *box, deploy: {update_config: {monitor: 1ms}},")
+)
+
+
+async def test_data_directories_are_shared_and_get_the_files_that_git_tracks(swarm, tmp_path):
+    project = {"site/compose.yaml": MEDIA_COMPOSE, "site/app/main.py": "code", ".gitignore": "media\n"}
+    commit_all(files := write_files(tmp_path / "files", project))
+    run, deploy = await laptop(swarm, tmp_path, "--role=deployer", "--stack=cms"), f"{DEPLOY} site/compose.yaml cms"
+    assert "is sent without" not in await run(deploy)
+    await run("service exec cms_web sh -c 'echo photo >/app/var/media/a.jpg && echo own >/plugins/own'")
+    assert await run("service exec cms_nginx cat /media/a.jpg") == "photo\n"
+
+    commit_all(write_files(files, {"plugins/seo.py": "code", "site/var/media/laptop.jpg": "private"}))
+    assert "is sent without" not in await run(deploy)
+    assert await run("service exec cms_web cat /plugins/own /plugins/seo.py") == "own\ncode"
+    assert await run("service exec cms_nginx ls /media") == "a.jpg\n"
+
+    (files / "plugins/seo.py").unlink()
+    await run(deploy)
+    assert await run("service exec cms_web ls /plugins") == "own\n"
+    await run("stack rm cms")

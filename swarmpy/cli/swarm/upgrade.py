@@ -76,6 +76,8 @@ def upgrade(
     if starts:
         found, own_snapshot = _start(session, _releases(session, paths), snapshot, yes=flags["yes"])
     elif actions:
+        if actions[0] is UpgradeAction.FINALIZE:
+            _show_affected_services(session)
         found, own_snapshot = session.run(lambda client: client.upgrades.control(actions[0])), None
     else:
         _show(session, as_json=as_json)
@@ -161,6 +163,7 @@ def _start(
     session.run(lambda client: client.upgrades.check(archives, unlock_key=unlock_key))
     own_snapshot = None
     if is_new:
+        _show_affected_services(session)
         confirm_resets(session, yes=yes)
         nodes = session.run(lambda client: client.nodes.list())
         session.run(lambda client: client.upgrades.check_space(archives, nodes))
@@ -256,6 +259,15 @@ def _show(session: Session, *, as_json: bool) -> None:
         session.echo(f"Note: {steps}")
     elif found is None:
         session.echo("There has been no upgrade. Start one with `swarmpy swarm upgrade --assemble`.")
+    elif found.state is UpgradeState.UPGRADED:
+        _show_affected_services(session)
+
+
+def _show_affected_services(session: Session) -> None:  # COMPAT(0.11.0)
+    from swarmpy.cli.swarm.upgrade_notes import describe_affected_services
+
+    for line in session.run(describe_affected_services):
+        session.echo(line)
 
 
 def _document(found: Upgrade | None) -> dict[str, Any]:

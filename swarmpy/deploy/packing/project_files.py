@@ -5,19 +5,27 @@ from __future__ import annotations
 import os
 import stat
 from collections import Counter
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path, PurePath
 from typing import Final, NamedTuple
 
 from swarmpy.deploy.packing.git_files import TrackedFiles, find_work_tree
 from swarmpy.errors import Code, SwarmError, invalid
-from swarmpy.model.storage.engines import SERVER_MARKERS, is_changing_file, is_disposable_file, is_in_disposable
+from swarmpy.model.storage.engines import (
+    DATABASE_MARKERS,
+    JOURNAL_SUFFIXES,
+    SERVER_MARKERS,
+    is_changing_file,
+    is_disposable_file,
+    is_in_disposable,
+)
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, TreeEntry
 from swarmpy.util.units import human_bytes
 
 _DEVELOPER_FILES: Final = (".DS_Store", ".idea", ".vscode", ".venv", "venv", ".tox", ".coverage", ".hypothesis")
+_HEAD_BYTES: Final = 4096
 
 
 class MutableDataError(SwarmError):
@@ -33,12 +41,14 @@ class MutableDataError(SwarmError):
 class MountSource(NamedTuple):
     """The local file or directory of a bind mount.
 
-    `hidden` lists the paths, relative to `path`, over which the service mounts something else.
+    `hidden` lists the paths, relative to `path`, over which the service mounts something else. With `is_data`, the
+    directory has the tasks' data, so it may be missing, and only tracked files that are no databases are read.
     """
 
     path: Path
     read_only: bool
     hidden: frozenset[str] = frozenset()
+    is_data: bool = False
 
 
 @dataclass(frozen=True)
@@ -61,6 +71,27 @@ class SourceFiles:
     @property
     def is_directory(self) -> bool:
         return stat.S_ISDIR(self.entries[0].mode)
+
+    @property
+    def content(self) -> frozenset[str]:
+        """The relative paths of a directory's files, other than placeholders."""
+        paths = (os.fsdecode(entry.path) for entry in self.entries if not stat.S_ISDIR(entry.mode))
+        return frozenset(path for path in paths if not _is_placeholder(PurePath(path).name))
+
+    def with_directories(self, paths: Collection[str]) -> SourceFiles:
+        """Return the files with directories at these relative paths, whose contents are left out on purpose."""
+        wanted = {str(parent) for path in map(PurePath, paths) for parent in (path, *path.parents[:-1])}
+        missing = wanted.difference(os.fsdecode(entry.path) for entry in self.entries)
+
+        def is_expected(path: str) -> bool:
+            return path in wanted or _is_below(path, paths)
+
+        return replace(
+            self,
+            entries=[*self.entries, *map(_directory_entry, sorted(missing))],
+            untracked=[path for path in self.untracked if not is_expected(path.rstrip("/"))],
+            ignored=[path for path in self.ignored if not is_expected(path.rstrip("/"))],
+        )
 
 
 class Project:
@@ -99,6 +130,8 @@ class Project:
     def _read(self, source: MountSource) -> SourceFiles:
         path = source.path
         self._check_links_to(path)
+        if source.is_data:
+            return self._read_data_directory(source)
         if not path.exists():
             if source.read_only:
                 raise invalid("it does not exist on this machine either: create it, or correct the path")
@@ -112,17 +145,7 @@ class Project:
 
     def _read_directory(self, source: MountSource) -> SourceFiles:
         tracked = self._tracked_files(source)
-        found = [_Found("", source.path, source.path.stat())]
-        for file in _walk(source, tracked):
-            found.append(file)
-            if len(found) > MAX_ENTRIES:
-                raise _limit_error(f"more than {MAX_ENTRIES} files", Counter(file.top for file in found), tracked)
-        if (size_bytes := sum(file.size_bytes for file in found)) > MAX_BYTES:
-            sizes = Counter[str]()
-            for file in found:
-                sizes[file.top] += file.size_bytes
-            raise _limit_error(f"{human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_BYTES)}", sizes, tracked)
-        entries = [_read_entry(*self._checked(file, source)) for file in found]
+        entries = self._read_entries(source, _walk(source, tracked), tracked)
         if not source.read_only:
             _check_for_data(entries)
         remarks = [
@@ -140,6 +163,30 @@ class Project:
         ignored = [path for path in tracked.ignored() if not _is_below(path.rstrip("/"), source.hidden)]
         ignored = [path for path in ignored if path not in untracked and _may_be_needed(path)]
         return SourceFiles(entries, is_tracked=True, untracked=untracked, remarks=remarks, ignored=ignored)
+
+    def _read_data_directory(self, source: MountSource) -> SourceFiles:
+        if not source.path.exists() or find_work_tree(source.path.resolve()) is None:
+            return SourceFiles([_directory_entry("")], is_tracked=True)
+        tracked = TrackedFiles(source.path, self._environ)
+        found = list(_walk(source, tracked))
+        stores = {file.path.parent for file in found if file.path.name in DATABASE_MARKERS}
+        sent = (file for file in found if stores.isdisjoint(file.path.parents) and not _is_changing(file))
+        return SourceFiles(self._read_entries(source, sent, tracked), is_tracked=True)
+
+    def _read_entries(
+        self, source: MountSource, files: Iterable[_Found], tracked: TrackedFiles | None
+    ) -> list[TreeEntry]:
+        found = [_Found("", source.path, source.path.stat())]
+        for file in files:
+            found.append(file)
+            if len(found) > MAX_ENTRIES:
+                raise _limit_error(f"more than {MAX_ENTRIES} files", Counter(file.top for file in found), tracked)
+        if (size_bytes := sum(file.size_bytes for file in found)) > MAX_BYTES:
+            sizes = Counter[str]()
+            for file in found:
+                sizes[file.top] += file.size_bytes
+            raise _limit_error(f"{human_bytes(size_bytes)}, and the limit is {human_bytes(MAX_BYTES)}", sizes, tracked)
+        return [_read_entry(*self._checked(file, source)) for file in found]
 
     def _tracked_files(self, source: MountSource) -> TrackedFiles | None:
         """Return the Git-tracked files of a directory if only those are to be uploaded, or None to upload all files.
@@ -248,10 +295,23 @@ def _read_entry(found: _Found, link_target: str) -> TreeEntry:
     if link_target:
         return TreeEntry(name, stat.S_IFLNK | 0o777, os.fsencode(link_target))
     if stat.S_ISDIR(mode):
-        return TreeEntry(name, stat.S_IFDIR | 0o755)
+        return _directory_entry(found.relative)
     permissions = (0o755 if mode & stat.S_IXUSR else 0o644) & (0o777 if mode & 0o044 else 0o700)
     with found.path.open("rb") as file:
         return TreeEntry(name, stat.S_IFREG | permissions, file.read(MAX_BYTES + 1))
+
+
+def _directory_entry(relative: str) -> TreeEntry:
+    return TreeEntry(os.fsencode(relative), stat.S_IFDIR | 0o755)
+
+
+def _is_changing(found: _Found) -> bool:
+    """Return whether a file looks like a database, its journal or a log."""
+    if not stat.S_ISREG(found.status.st_mode):
+        return False
+    with found.path.open("rb") as file:
+        head = file.read(_HEAD_BYTES)
+    return is_changing_file(found.path.name, head) or found.path.name.endswith((*JOURNAL_SUFFIXES, "-shm"))
 
 
 def _check_for_data(entries: Sequence[TreeEntry]) -> None:

@@ -5,7 +5,8 @@ see nested paths as they would under Compose:
 
     the file mounts              the result
     ./data and ./data/logs       one volume, whose subpath `logs` is the second mount
-    .:/app and ./uploads         the first mount is sent, and the volume is also mounted at /app/uploads
+    .:/app and ./uploads         no volume: both are sent, and are parts of one sent directory
+    .:/app:ro and ./uploads      the first mount is sent, and the volume is also mounted at /app/uploads
 """
 
 from __future__ import annotations
@@ -26,6 +27,9 @@ from swarmpy.model.states import MountType
 from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
+SHARED_LABEL: Final = "swarmpy.files.shared"
+"""The label of a secret for a directory that has tasks' files, so that no later deploy sends untracked files there."""
+
 _FILE_NAME: Final = re.compile(
     r".+\.(?!d$|data$|com$|org$|net$)[A-Za-z][A-Za-z0-9]*"
     r"|[A-Z][a-z]+file|\.[a-z]+rc|\.?(env|htaccess|htpasswd|passwd|pgpass|gitconfig)|id_(rsa|ecdsa|ed25519)"
@@ -40,10 +44,10 @@ def project_volume_name(stack: str, path: str) -> str:
     return volume_name(stack, f"{stack}_dir", path).replace("--", "-")
 
 
-def looks_like_file(bind: BindMount) -> bool:
-    """Guess from its names whether a mount whose source is missing was meant to be a file."""
-    source, target = PurePosixPath(bind.source), PurePosixPath(bind.target)
-    return target.parent.name in _DIRECTORIES_OF_FILES or any(_FILE_NAME.fullmatch(p.name) for p in (source, target))
+def looks_like_file(source: str, target: str) -> bool:
+    """Guess from its names whether a mount whose source cannot be inspected is meant to be a file."""
+    names = (PurePosixPath(path).name for path in (source, target))
+    return PurePosixPath(target).parent.name in _DIRECTORIES_OF_FILES or any(map(_FILE_NAME.fullmatch, names))
 
 
 def is_for_init_scripts(bind: BindMount) -> bool:
@@ -86,11 +90,15 @@ class ProjectVolumePlan:
     Attributes:
         volumes: the volume that replaces each source.
         nested: each bind mount with the volumes of the directories inside its source.
-        refusals: for each empty source that gets no volume, a clause that says why.
+        merged: the mounts of volumes that also get the files that Git tracks in their sources.
+        shared: for each data directory without a volume of its own, the writable upload above it, if it still has one.
+        refusals: for each data directory that cannot be deployed, a clause that says why.
     """
 
     volumes: dict[str, ProjectVolume] = field(default_factory=dict)
     nested: list[tuple[BindMount, ProjectVolume]] = field(default_factory=list)
+    merged: list[BindMount] = field(default_factory=list)
+    shared: dict[str, str] = field(default_factory=dict)
     refusals: dict[str, str] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
@@ -113,14 +121,19 @@ class ProjectVolumePlan:
 
     def _nested_mounts(self, service: StackService) -> Iterator[tuple[BindMount, Mount]]:
         for bind, volume in self.nested:
-            inner = PurePosixPath(path_below(volume.source, bind.source))
-            if bind.service.short == service.short and not any(map(inner.is_relative_to, bind.hidden)):
+            if bind.service.short == service.short and shown_path(volume.source, bind):
                 yield bind, volume.mount_for(bind)
 
 
 def path_below(path: str, directory: str) -> str:
     """Return `path` relative to `directory` if it is strictly inside, and otherwise an empty string."""
     return path.removeprefix(f"{directory}/") if path.startswith(f"{directory}/") else ""
+
+
+def shown_path(path: str, bind: BindMount) -> str:
+    """Return `path` relative to the source of a mount above it; empty if the mount does not show that path."""
+    inner = path_below(path, bind.source)
+    return "" if any(map(PurePosixPath(inner).is_relative_to, bind.hidden)) else inner
 
 
 def with_mounts(service: StackService, mounts: Sequence[Mount]) -> StackService:

@@ -17,12 +17,19 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.order import StackService
 from swarmpy.deploy.packing.bind_mounts import BindMount, abbreviate, archive_name, slug, volume_edit
 from swarmpy.deploy.packing.project_files import MountSource, MutableDataError, Project, SourceFiles, printable
-from swarmpy.deploy.packing.project_volumes import is_for_init_scripts, path_below
-from swarmpy.errors import SwarmError
+from swarmpy.deploy.packing.project_volumes import (
+    SHARED_LABEL,
+    ProjectVolumePlan,
+    is_for_init_scripts,
+    path_below,
+    shown_path,
+)
+from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Mount, ServiceSpec
+from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import DATABASE_SUFFIXES
 from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree
@@ -38,6 +45,7 @@ class Upload:
     name: str
     files: SourceFiles
     parts: Sequence[StackConfigOrSecret]
+    labels: Mapping[str, str]
 
 
 class UploadBuilder:
@@ -47,7 +55,6 @@ class UploadBuilder:
 
     Args:
         deployed: the specs of the stack's deployed services, by name.
-        refusals: see `ProjectVolumePlan`.
     """
 
     def __init__(
@@ -57,10 +64,10 @@ class UploadBuilder:
         services: Iterable[StackService],
         found: StackDiagnostics,
         deployed: Mapping[str, ServiceSpec],
-        refusals: Mapping[str, str],
+        plan: ProjectVolumePlan,
     ) -> None:
         self._stack, self._project, self._found = stack, project, found
-        self._deployed, self._refusals = deployed, refusals
+        self._deployed, self._plan = deployed, plan
         mounts = (mount for service in services for mount in service.spec.task.container.mounts)
         self._volumes = {mount.source.removeprefix(f"{stack}_") for mount in mounts}
         self._uploads: dict[str, Upload] = {}
@@ -90,10 +97,12 @@ class UploadBuilder:
         relative = self._project.display(bind.source)
         name = archive_name(self._stack, bind, relative)
         if name not in self._uploads:
-            files = self._project.read(MountSource(Path(bind.source), bind.mount.read_only, bind.hidden))
+            files = self._read(bind)
             labels, summary = {STACK_LABEL: self._stack, ARCHIVE_LABEL: relative}, _summarize(relative, files)
-            if root := self._written_root(bind, files):
-                labels[ROOT_LABEL] = root
+            if bind.source in self._plan.shared:
+                labels[SHARED_LABEL] = "true"
+            if root := self._plan.shared.get(bind.source) or self._written_root(bind, files):
+                labels[ROOT_LABEL] = self._project.display(root)
             specs = (
                 SecretSpec(name=f"{name}.{part}", labels=labels, data=data)
                 for part, data in pack_tree(files.entries, MAX_SECRET_BYTES).items()
@@ -101,18 +110,30 @@ class UploadBuilder:
             parts = [
                 StackConfigOrSecret(SECRET, spec.name, bind.path, bind.node, spec, archive=summary) for spec in specs
             ]
-            self._uploads[name] = Upload(name, files, parts)
+            self._uploads[name] = Upload(name, files, parts, labels)
         return self._uploads[name]
+
+    def _read(self, bind: BindMount) -> SourceFiles:
+        plan = self._plan
+        if bind.source in plan.volumes and bind.source in plan.refusals:
+            raise invalid(plan.refusals[bind.source])
+        is_data = bind.source in plan.shared or bind.source in plan.volumes
+        files = self._project.read(MountSource(Path(bind.source), bind.mount.read_only, bind.hidden, is_data))
+        # The writer's upload has the shared directories too, so that they are created with its permissions.
+        inner = () if bind.mount.read_only else filter(None, (shown_path(source, bind) for source in plan.shared))
+        return files.with_directories(list(inner))
 
     def _written_root(self, bind: BindMount, files: SourceFiles) -> str:
         """Return the outermost path with which a mount shares what tasks write; empty if it needs no label for that.
 
         A directory that the outer upload lacks, such as one with keys that Git ignores, stays apart from it.
         """
+        if bind.source in self._plan.volumes:
+            return ""
         for source, outer in self._writable.items():
             inner = os.fsencode(path_below(bind.source, source))
             if bind.source == source or (files.is_directory and inner and any(e.path == inner for e in outer.entries)):
-                return self._project.display(source)
+                return source
         if not bind.mount.read_only:
             self._writable[bind.source] = files
         return ""
@@ -123,7 +144,7 @@ class UploadBuilder:
     def _data_message(self, bind: BindMount, cause: str) -> str:
         written, source = self._written(bind), Path(bind.source)
         volume = self._suggest_volume(bind.source)
-        problem = f"{written} {self._refusals.get(bind.source, f'is on no node, and {cause}')}."
+        problem = f"{written} {self._plan.refusals.get(bind.source, f'is on no node, and {cause}')}."
         deployed = self._deployed.get(bind.service.spec.name)
         old = storage_by_target(deployed).get(bind.target) if deployed else None
         if old is not None and old.mount is not None and old.mount.source not in ("", bind.mount.source):
@@ -206,9 +227,10 @@ def with_uploads(service: StackService, built: Collection[tuple[BindMount, Uploa
     mounts, secrets = list[Mount](), list(container.secrets)
     for number, mount in enumerate(container.mounts):
         key = service.source_keys[f"{prefix}[{number}]"]
-        if key not in uploads:
+        if key not in uploads or mount.type is MountType.VOLUME:  # the node merges an upload into a project volume
             source_keys |= _renamed(service.source_keys, f"{prefix}[{number}]", f"{prefix}[{len(mounts)}]")
             mounts.append(mount)
+        if key not in uploads:
             continue
         bind, upload = uploads[key]
         mode = READ_ONLY_ARCHIVE if bind.mount.read_only else WRITABLE_ARCHIVE

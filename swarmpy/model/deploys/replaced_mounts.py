@@ -22,6 +22,7 @@ from swarmpy.model.states import MountType, VolumeAffinity, enum_name
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import image_volume_name
 from swarmpy.model.storage.mounts import is_per_task, node_directory, normalize_path, writable_mounts
+from swarmpy.model.storage.sent_directories import merged_volumes
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
 
@@ -42,7 +43,10 @@ class Storage:
 
 
 def storage_by_target(spec: ServiceSpec, service_id: str = "") -> dict[str, Storage]:
-    """Return a spec's mounts and sent files. An anonymous volume has the name of its image volume."""
+    """Return a spec's mounts and sent files. An anonymous volume has the name of its image volume.
+
+    Files that are merged into a volume count as that volume.
+    """
     container, found = spec.task.container, {}
     for number, mount in enumerate(container.mounts):
         target, named = normalize_path(mount.target), mount
@@ -54,7 +58,8 @@ def storage_by_target(spec: ServiceSpec, service_id: str = "") -> dict[str, Stor
         )
     for target, parts in archives(container).items():
         field = f"task.container.secrets[{container.secrets.index(parts[0])}]"
-        found[target] = Storage(target, None, target not in writable_archives(container), field)
+        if target not in merged_volumes(container):
+            found[target] = Storage(target, None, target not in writable_archives(container), field)
     return found
 
 

@@ -17,11 +17,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.model.base import Model
+from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import archives, writable_archives
-from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, FileReference, Mount, TaskSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.image_volumes import SENT_VOLUME_OPTION, is_sent_volume, volume_name
-from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.mounts import is_single_replica, local_mounts, normalize_path
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
 ROOT_LABEL: Final = "swarmpy.files.root"
@@ -94,6 +95,38 @@ def is_within(path: str, root: str) -> bool:
     """Return whether one path of a project is another, or lies below it."""
     inner, outer = PurePosixPath(path), PurePosixPath(root)
     return bool(path and root) and inner.is_relative_to(outer) and ".." not in inner.relative_to(outer).parts
+
+
+def with_root(
+    directory: SentDirectory, outer: str, own: Sequence[SentDirectory], stack: Iterable[SentDirectory]
+) -> SentDirectory:
+    """Return a directory with the path whose volume keeps it. `outer` is the writable one that the client found above.
+
+    A path stays in the volume in which the stack has it, since another one would lack its data.
+
+    Args:
+        own, stack: the present directories of its service, and of all the stack's services.
+    """
+    old = next((old for old in own if old.target == directory.target), None)
+    if old is not None and directory.read_only and not outer and not (old.read_only and old.root):
+        return directory  # it has got `:ro`, and so may the stack's other mounts, later in this deploy
+    if old is not None and old.is_held and not old.data_volume and (outer or not directory.read_only):
+        return replace(directory, path=old.path, root=old.root)  # the directory or the stack file may have moved
+    written = [known for known in (*own, *stack) if known.root and not known.read_only and not known.data_volume]
+    for path in (directory.path, outer) if is_within(directory.path, outer) else (directory.path,):
+        if root := next((known.root for known in written if known.path == path), ""):
+            return replace(directory, root=root)
+    root = outer if is_within(directory.path, outer) else "" if directory.read_only else directory.path
+    return replace(directory, root=root)
+
+
+def is_held_for_backups(spec: ServiceSpec, directory: SentDirectory) -> bool:
+    """Return whether a file is data from the start, since the service's backup policy can have no other purpose.
+
+    A restore then needs the mount before the file has been changed.
+    """
+    is_backed_up = spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not local_mounts(spec.task)
+    return is_backed_up and is_single_replica(spec) and not directory.read_only
 
 
 def merged_volumes(container: ContainerSpec) -> dict[str, Mount]:

@@ -45,6 +45,7 @@ async def shop(tmp_path, monkeypatch):
 @pytest.mark.parametrize("is_removed", [False, True])
 async def test_a_project_volume_stays_mounted_after_a_switch(shop, has_tracked_file, is_removed):
     volumes = ("./data:/d", "./data/logs:/l", ".:/app")
+    await shop.deploy(*volumes[:2], extra="restart: always")
     await shop.deploy(*volumes, extra="restart: always")
     before = shop.mounts()
     await shop.use_docker_defaults()
@@ -54,7 +55,7 @@ async def test_a_project_volume_stays_mounted_after_a_switch(shop, has_tracked_f
         await shop.run("stack rm -d shop")
     out = await shop.deploy(*volumes, extra="restart: always")
     assert shop.mounts() == before == {"/d": DATA, "/l": f"{DATA}/logs", "/app/data": DATA}
-    assert ("./data is a volume, which hides this machine's files" in out) == has_tracked_file
+    assert ("/d/logo.svg" in shop.files(), "hides" in out) == (has_tracked_file, False)
 
 
 async def test_the_rules_hold(shop):

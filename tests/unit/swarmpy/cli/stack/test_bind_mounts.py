@@ -88,10 +88,10 @@ class Shop:
     def binds(self):
         return [one.source.replace(str(self.root), "ROOT") for one in self.service().spec.task.container.mounts]
 
-    def files(self):
+    def files(self, name="shop_web"):
         """Return the contents of the service's uploaded files, by their paths in the container."""
         view, found = self.api.store.view(), {}
-        for target, parts in archives(self.service().spec.task.container).items():
+        for target, parts in archives(self.service(name).spec.task.container).items():
             entries = unpack_tree(read_plaintext(view, self.secrets()[one.source]) for one in parts)
             found |= {f"{target}/{one.path.decode()}".rstrip("/"): one.data for one in entries if one.data}
         return found

@@ -97,7 +97,6 @@ async def test_another_checkout_gets_the_same_volume_and_a_warning_for_its_files
     if is_removed:
         await shop.run("stack rm -d shop")
     shop.root = write_files(shop.root.parent / "other", {"data/logo.svg": "logo"})
-    commit_all(shop.root)
     monkeypatch.chdir(shop.root)
     entry = "./data/logo.svg:/d/logo.svg:ro"
     assert f"hides this machine's files there, such as logo.svg: add `- {entry}`" in await shop.deploy("./data:/d")
