@@ -31,7 +31,6 @@ services:
     deploy: {placement: {constraints: [node.hostname==node1]}, update_config: {monitor: 1s}}
 """
 NOTES_FILE: Final = PHOTOS_FILE.replace("./pages:/pages", "./notes.txt:/notes.txt")
-THEMES_FILE: Final = PHOTOS_FILE + "    x-swarmpy: {update: {canary: 1}}\n"
 DIRECTORIES_FILE: Final = """\
 services:
   app:
@@ -165,16 +164,6 @@ async def change_project_file(cluster: Cluster) -> None:
     await _send(cluster, "notes", NOTES_FILE, await create_deployer_token(cluster.manager, "notes"))
     (pid,) = (await wait_for_tasks(cluster, "notes_app", 1)).values()
     await asyncio.to_thread(Path(f"/proc/{pid}/root/notes.txt").write_text, "from the task")
-
-
-async def begin_canary_with_files(cluster: Cluster) -> None:
-    """Leave a canary with a changed file in a writable directory, to which the tasks of both versions have written."""
-    token = await create_deployer_token(cluster.manager, "themes")
-    await _send(cluster, "themes", THEMES_FILE, token)
-    (cluster.root / "project/pages/index.html").write_text("hello again")
-    await _send(cluster, "themes", THEMES_FILE, token)
-    for number, pid in enumerate((await wait_for_tasks(cluster, "themes_app", 2)).values()):
-        await asyncio.to_thread(Path(f"/proc/{pid}/root/pages/upload-{number}.jpg").write_text, "uploaded")
 
 
 async def _send(cluster: Cluster, stack: str, text: str, token: str) -> None:

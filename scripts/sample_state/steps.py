@@ -55,7 +55,6 @@ async def populate(cluster: Cluster) -> None:
     await deploys.deploy_project(node, root)
     await deploys.send_directory(cluster)
     await deploys.change_project_file(cluster)
-    await deploys.begin_canary_with_files(cluster)
     await services.rescue_database(cluster)
     await deploys.deploy_directories(node, root)
     await services.keep_unhealthy_task(node)
