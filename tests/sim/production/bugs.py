@@ -389,7 +389,7 @@ BUGS = {
         seed=50_000,
     ),
     "services that share a directory start on different nodes": Bug(
-        (Patch(groups, "_shared_directories", always(())),),
+        (Patch(groups, "_is_shared_path", always(False)),),
         needed=set(),
         symptom="rule 40: .*uploads is on",
         seed=50_000,
