@@ -1,21 +1,13 @@
-"""The checks of a change to the project's files in a directory that is data."""
+"""The check of a rollback that would change the project's files in a directory which other services use."""
 
 from __future__ import annotations
 
 from swarmpy.errors import precondition
-from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
+from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.sent_directories import other_files
-from swarmpy.model import features
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.workload.project_files import changed_directories, check_own_files
+from swarmpy.model.workload.project_files import changed_directories
 from swarmpy.model.workload.service import Service
-
-
-def check_file_changes(view: StoreView, service: Service, spec: ServiceSpec) -> None:
-    """Raise FAILED_PRECONDITION if an update's files cannot be merged in place, or could not be taken back."""
-    check_own_files(service, spec)
-    for files in changed_directories(service, spec):  # COMPAT(0.11.0): 0.9.0 would drop the order of the files
-        require_feature_level(get_cluster(view), f"changes in the writable {files.directory.path}", features.DATA_RULES)
 
 
 def check_lone_rollback(view: StoreView, service: Service, spec: ServiceSpec) -> None:

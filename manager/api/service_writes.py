@@ -18,7 +18,6 @@ from swarmpy.manager.api.credentials import (
 )
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_released_routes, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
-from swarmpy.manager.api.project_files import check_file_changes
 from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
@@ -46,10 +45,12 @@ from swarmpy.manager.policy.task_template import find_matching_version
 from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_defaults
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.store.view import cluster_level
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database
+from swarmpy.model import features
 from swarmpy.model.deploys.port_rules import rules_after_write
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.single_writers import with_one_writer
@@ -61,6 +62,7 @@ from swarmpy.model.storage.image_volumes import inherited_paths, with_image_volu
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.model.workload.hook import HookState, is_hook_job
+from swarmpy.model.workload.project_files import check_file_changes
 from swarmpy.model.workload.route_claims import released_specs
 from swarmpy.model.workload.service import (
     RegistryAuth,
@@ -224,7 +226,7 @@ def _check_update(
     """Check a resolved spec against the service's present one, and return the warnings."""
     deploy_id = options.deploy_id
     check_canary_endpoints(service, spec)
-    check_file_changes(tx, service, spec)
+    check_file_changes(service, spec, is_upgrading=cluster_level(tx) < features.DATA_RULES)
     check_route_options(tx, spec, service.spec, in_deploy=bool(deploy_id))
     check_database_replicas(tx, service, spec)
     check_renames(tx, spec, service, deploy_id, now_s, options.empty_directories)

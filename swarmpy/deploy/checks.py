@@ -27,9 +27,11 @@ from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
-from swarmpy.deploy.sent_directories import find_shared_canary_files, with_mounted_specs
+from swarmpy.deploy.sent_directories import find_refused_file_changes, with_mounted_specs
 from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
+from swarmpy.model import features
+from swarmpy.model.cluster.upgrade_path import has_upgrade_begun
 from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
 
 if TYPE_CHECKING:
@@ -67,7 +69,8 @@ async def check_stack(
         await check_first_use(client, request, existing, adoption)
     reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
     review = await review_request(listener, client, request, existing, resolver)
-    review.errors += find_shared_canary_files(review.stack.services, existing)
+    is_upgrading = cluster.feature_level < features.DATA_RULES and has_upgrade_begun(await client.nodes.list())
+    review.errors += find_refused_file_changes(review.stack.services, existing, is_upgrading=is_upgrading)
     review.errors += _check_misplaced_keys(request, existing)
     review.errors += refuse_filled_variables(request.desired.services, existing)
     review.errors += await refuse_new_protections(client, cluster, request.desired)

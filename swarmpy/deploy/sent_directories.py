@@ -23,7 +23,7 @@ from swarmpy.model.storage.sent_directories import (
     with_root,
     with_sent_volumes,
 )
-from swarmpy.model.workload.project_files import changed_directories, check_own_files
+from swarmpy.model.workload.project_files import changed_directories, check_file_changes
 
 if TYPE_CHECKING:
     from swarmpy.compose.diagnostics import StackDiagnostic
@@ -63,15 +63,15 @@ def with_mounted_specs(existing: Sequence[Service]) -> list[Service]:
     ]
 
 
-def find_shared_canary_files(
-    services: Sequence[StackService], existing: Sequence[Service]
+def find_refused_file_changes(
+    services: Sequence[StackService], existing: Sequence[Service], *, is_upgrading: bool
 ) -> Iterator[StackDiagnostic]:
-    """Yield the managers' refusal of each canary that changes the files in its data. The specs must have payloads."""
+    """Yield the managers' refusal of each change to the files in a service's data. The specs must have payloads."""
     deployed = {service.name: service for service in existing}
     for service in (service for service in services if service.spec.name in deployed):
         before = deployed[service.spec.name]
         try:
-            check_own_files(before, service.spec)
+            check_file_changes(before, service.spec, is_upgrading=is_upgrading)
         except SwarmError as error:
             target = changed_directories(before, service.spec)[0].directory.target
             yield from locate(service, [Problem(storage_by_target(service.spec)[target].field, error.message)])

@@ -45,9 +45,12 @@ def is_upgradable(feature_level: int, nodes: Collection[Node]) -> bool:
 
     Once a manager runs this release, the remaining nodes may come from any release, since they get no new tasks.
     """
+    return feature_level >= LAST_LEVEL and (has_upgrade_begun(nodes) or not _blocking_nodes(nodes))
+
+
+def has_upgrade_begun(nodes: Collection[Node]) -> bool:
     managers = (node.description.engine_version for node in nodes if node.manager is not None)
-    has_begun = any(version_key(version) > version_key(LAST_RELEASE) for version in managers)
-    return feature_level >= LAST_LEVEL and (has_begun or not _blocking_nodes(nodes))
+    return any(version_key(version) > version_key(LAST_RELEASE) for version in managers)
 
 
 def explain_steps(nodes: Collection[Node], last: Upgrade | None) -> str:

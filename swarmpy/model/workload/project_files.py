@@ -66,11 +66,17 @@ def changed_directories(service: Service, spec: ServiceSpec) -> list[MountedFile
     ]
 
 
-def check_own_files(service: Service, spec: ServiceSpec) -> None:
-    """Raise FAILED_PRECONDITION if a canary or a blue-green update would need its own files in the service's data."""
-    for files in changed_directories(service, spec) if spec.release.has_canary else ():
-        directory = files.directory
-        raise precondition(
-            f"service {service.name}: a canary cannot have its own files in {directory.path}, which the old tasks use "
-            f"too: if no task writes there, add `:ro` to every mount of {directory.root}; otherwise remove the canary"
-        )
+def check_file_changes(service: Service, spec: ServiceSpec, *, is_upgrading: bool) -> None:
+    """Raise FAILED_PRECONDITION if an update's files cannot be merged in place, or could not be taken back."""
+    for directory in (files.directory for files in changed_directories(service, spec)):
+        read_only = f"if no task writes there, add `:ro` to every mount of {directory.root}"
+        if spec.release.has_canary:
+            raise precondition(
+                f"service {service.name}: a canary cannot have its own files in {directory.path}, which the old tasks "
+                f"use too: {read_only}; otherwise remove the canary"
+            )
+        if is_upgrading:  # COMPAT(0.11.0): 0.9.0 would drop the order of the files
+            raise precondition(
+                f"service {service.name}: the files in {directory.path} cannot change during an upgrade: "
+                f"{read_only}; otherwise finish the upgrade first, with `swarmpy swarm upgrade --finalize`"
+            )

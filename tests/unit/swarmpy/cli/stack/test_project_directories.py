@@ -6,9 +6,11 @@ import shutil
 import pytest
 from msgspec.structs import replace
 
+from swarmpy import __version__
 from swarmpy.deploy.packing.project_volumes import project_volume_name
-from swarmpy.manager.store.tables import SERVICES
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model import features
+from swarmpy.model.cluster.node import ManagerStatus
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.payloads import archives
 from tests.support.builders import commit_all
@@ -224,3 +226,16 @@ async def test_files_are_merged_into_a_volume_only_after_the_upgrade(shop):
     commit_all(shop.root)
     assert "hides this machine's files there, such as seo.py" in await shop.run()
     assert shop.files() == {}
+
+
+async def test_changed_files_are_refused_before_any_change_until_the_upgrade_is_finalized(shop):
+    await shop.set_cluster(feature_level=features.LAST_LEVEL)
+    await shop.deploy("./src:/app")
+    node = next(iter(shop.api.store.view().all(NODES)))
+    upgraded = replace(node.description, engine_version=__version__)
+    await put(shop.api.store, NODES, replace(node, manager=ManagerStatus(raft_id=1), description=upgraded))
+    write_files(shop.root, {"src/app.py": "new code"})
+    before = shop.secrets()
+    assert "`swarmpy swarm upgrade --finalize`" in await shop.run(status=1) and shop.secrets() == before
+    await shop.set_cluster(feature_level=features.LEVEL)
+    await shop.run()
