@@ -116,7 +116,9 @@ async def test_new_files_are_served_or_reported(project):
     assert await project.sh("cat /app/code /app/rows") == "2mine"
     await project.deploy(4, ["/app"], replicas=2)
     assert await project.sh("cat /app/code /app/rows; mkdir /app/media; touch /app/media/photo") == "4mine"
-    covered = await project.deploy(4, ["/app"], replicas=2, keys="volumes: ['named:/app/media']")
+    keys = "volumes: ['named:/app/media']"
+    assert "would move all its replicas" in (await project.deploy(4, ["/app"], replicas=2, keys=keys, status=1)).err
+    covered = await project.deploy(4, ["/app"], keys=keys)
     assert "the mount at /app/media covers files that the replica has written" in covered.err
 
 
