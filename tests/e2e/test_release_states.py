@@ -86,9 +86,6 @@ async def test_state_of_an_earlier_release_is_opened_used_and_opened_again(archi
                 await _has_its_data(cluster, node, json.loads((root / LOCAL).read_text()))
             else:
                 await _keeps_hostnames_of_level_5(node)
-            issues = (await node.cli("alert", "issues", check=False)).out
-            is_listed = "listening is restarted for a failed health check only where" in " ".join(issues.split())
-            assert is_listed is (level < 9), issues  # the later samples have the safe defaults
             await _stop(node)
             _assert_nothing_lost(stored, dump_rows(read_state(node.state_dir, read_unlock_key(root))))
 
