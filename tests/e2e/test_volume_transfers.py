@@ -64,7 +64,7 @@ def describe(data: Path) -> dict[str, object]:
 
 async def deploy(swarm, tmp_path: Path):
     """Deploy the writer, and return its node and the other worker."""
-    (acknowledged := tmp_path / "rows").touch()  # a single file, because a directory would hold the replica
+    (acknowledged := tmp_path / "rows.sock").touch()  # named like a socket, because any other path holds the replica
     (stack := tmp_path / "stack.yml").write_text(STACK.format(image=IMAGE, writer=WRITER, acknowledged=acknowledged))
     await swarm.manager.cli("stack", "deploy", "--resolve-image", "never", "-c", str(stack), "shop")
     home = await current_node(swarm)
@@ -90,7 +90,7 @@ async def stop_and_check_rows(swarm, node, tmp_path: Path) -> None:
     await swarm.until(has_stopped, what="the writer has stopped")
     rows = (data_dir(node) / "rows").read_text().split()
     assert rows == [str(number) for number in range(1, len(rows) + 1)]
-    acknowledged = (tmp_path / "rows").read_text().split()
+    acknowledged = (tmp_path / "rows.sock").read_text().split()
     assert len(set(acknowledged)) == len(acknowledged) and set(acknowledged) <= set(rows)
 
 
