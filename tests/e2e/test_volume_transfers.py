@@ -135,7 +135,7 @@ async def test_a_node_is_drained_with_its_data_and_the_stack_is_removed_with_it(
         cli = swarm.manager.cli
         home, other = await deploy(swarm, tmp_path)
         declined = await cli("node", "drain", home.name, stdin=b"n\n", check=False)
-        assert "shop_db.1 will start on another node with no data" in declined.out
+        assert f"shop_db.1 will not run, because its data (volume {VOLUME}) stays" in declined.out
         assert (declined.status, await current_node(swarm)) == (1, home)
         with swarm.dropping(home, f"ip saddr {other.address} tcp dport 29999"):
             drained = await cli("node", "drain", "--move-volumes", home.name, stdin=b"y\n")
