@@ -11,8 +11,8 @@ from tests.support.images import busybox_image, write_layout_tar
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "loop", "mkfs.ext4")]
 
 
-def has_lock(host):
-    return any(host.state_dir.glob("containerd/root/*/snapshots/*/fs/tmp/lock"))
+def has_pid_file(host):
+    return any(host.state_dir.glob("containerd/root/*/snapshots/*/fs/tmp/db.pid"))
 
 
 async def test_a_clone_does_not_clear_the_containers_of_its_original():
@@ -22,9 +22,9 @@ async def test_a_clone_does_not_clear_the_containers_of_its_original():
         await original.cli("image", "import", str(image))
         options = ("--name=db", "--no-resolve-image", "--constraint=node.role==worker", "--stop-signal=SIGKILL")
         await manager.cli("service", "create", *options, "--update-monitor=1s", "box:1", "sleep", "1000")
-        await manager.cli("service", "exec", "db", "touch", "/data", "/tmp/lock")
+        await manager.cli("service", "exec", "db", "touch", "/data", "/tmp/db.pid")
 
         clone = await hosts.boot_clone(original)
-        await until(lambda: not (has_lock(clone) and has_lock(original)), what="the clone clears its lost task's /tmp")
+        await until(lambda: not (has_pid_file(clone) and has_pid_file(original)), what="the clone clears its PID file")
 
-        assert (has_lock(original), has_lock(clone)) == (True, False)
+        assert (has_pid_file(original), has_pid_file(clone)) == (True, False)
