@@ -70,7 +70,11 @@ def gathering_notes(view: StoreView, spec: ServiceSpec, before: ServiceSpec | No
     def holding(spec: ServiceSpec) -> list[str]:
         is_kept = peak_tasks(spec) > 1 and not may_run_apart(spec, (), ()) and not is_spread(view, spec)
         volumes = (volume for volume in shareable_volumes(spec) if is_kept and not is_remote(view, volume))
-        shared = (one for one in volumes if any(user.name != spec.name for user in view.find(SERVICES, "volume", one)))
+        shared = (
+            volume
+            for volume in volumes
+            if any(user.name != spec.name for user in view.find(SERVICES, "volume", volume))
+        )
         return [*gathered_mounts(view, spec), *shared]
 
     sources, is_new = holding(spec), before is None or not holding(before)

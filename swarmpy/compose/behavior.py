@@ -152,7 +152,7 @@ def describe_waiting(
         is_followed = any(writes_to(other.spec, source) and not _may_leave(other.spec) for other in directories.writers)
         if is_followed and not any(writes_to(member.spec, source) for member in members):
             return f"{_WAITS} (follows {source})"
-    writers = [member for member in members if any(writes_to(member.effective_spec, one) for one in shared)]
+    writers = [member for member in members if any(writes_to(member.effective_spec, volume) for volume in shared)]
     if any(
         _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
     ):

@@ -69,7 +69,7 @@ class StackBehavior:
             elif step.action is not DeployAction.FREE_PORTS and step.spec is not None:
                 after[step.name] = await self._with_spec(step.service, step.spec)
         self._expected = list(after.values())
-        writers = await other_stacks_writers(self._client, self._request, [one.spec for one in self._expected])
+        writers = await other_stacks_writers(self._client, self._request, [service.spec for service in self._expected])
         self._directories = self._directories._replace(spread=await self._spread_services(existing), writers=writers)
         return list(self._describe(self._expected).values())
 

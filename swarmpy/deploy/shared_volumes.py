@@ -110,13 +110,16 @@ async def _refuse_collapses(
     found: StackDiagnostics,
 ) -> None:
     """Refuse a change that would move a service's running replicas from several nodes to one."""
-    deployed, by_name = {one.name: one for one in existing}, {one.spec.name: one for one in services}
+    deployed = {service.name: service for service in existing}
+    by_name = {service.spec.name: service for service in services}
     new = [deployed[name].with_volumes(one.spec) if name in deployed else one.spec for name, one in by_name.items()]
     if not any(spec.name in deployed and peak_tasks(spec) > 1 and spec.task.container.mounts for spec in new):
         return
     nodes, writers = await client.nodes.list(), await other_stacks_writers(client, request, new)
     old, others = ([service.effective_spec for service in group] for group in (existing, writers))
-    paths = {path for path in request.directories if path in directories or any(writes_to(one, path) for one in others)}
+    paths = {
+        path for path in request.directories if path in directories or any(writes_to(other, path) for other in others)
+    }
     for spec, source in colocation.newly_held(old, new, others, paths, nodes):
         placed, service = await task_nodes(client, [*existing, *writers]), by_name[spec.name]
         if service.node and (problem := colocation.collapse_problem(spec, source, [*new, *others], placed, nodes)):

@@ -73,9 +73,9 @@ async def test_a_directory_holds_its_replica_from_the_first_deploy_without_an_is
 async def test_the_first_change_of_a_single_file_holds_its_replica_without_restarting_it(world):
     async with world.only(world.other):
         await world.deploy(is_file=True)
-    tasks = [one.id for one in world.cluster.serving(PHP)]
+    tasks = [process.id for process in world.cluster.serving(PHP)]
     await world.upload(world.other, "/site")
-    assert [one.id for one in world.cluster.serving(PHP)] == tasks
+    assert [process.id for process in world.cluster.serving(PHP)] == tasks
     assert [claim.node_name for claim in world.cluster.store.view().find(VOLUME_CLAIMS, "volume", SITE)] == [
         world.other
     ]

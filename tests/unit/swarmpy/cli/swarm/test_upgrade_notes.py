@@ -21,7 +21,7 @@ async def deploy_on_last_release(shop, *volumes, written=(), **keys):
     shop.write(*volumes, **keys)
     await shop.run()
     for service in list(shop.api.store.view().all(SERVICES)):
-        found = (replace(one, is_held=bool(written), written=dict(written)) for one in service.sent_directories)
+        found = (replace(sent, is_held=bool(written), written=dict(written)) for sent in service.sent_directories)
         await put(shop.api.store, SERVICES, replace(service, sent_directories=tuple(found)))
 
 
