@@ -47,25 +47,25 @@ unit/%: $(STAMP)
 
 # The parts of the suite (tests/support/parts.py) run one after another, each even if an earlier one has failed.
 QUICK_PARTS := in-process quick quick-timed
-OTHER_PARTS := rest rest-timed
+OTHER_PARTS := slow rest rest-timed
 PYTEST := $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
 run_parts = $(MAKE) --no-print-directory --jobs 1 --keep-going $(if $(TESTS),given-tests,$(addprefix part/,$(1)))
 
 test: $(STAMP) ## Run the unit, property and simulation tests and an end-to-end test of each capability, or all in TESTS="PATH..."
 	+@$(call run_parts,$(QUICK_PARTS))
 
-test-rest: $(STAMP) ## Run the end-to-end tests that `make test` leaves out
+test-rest: $(STAMP) ## Run the slowest simulations and the end-to-end tests that `make test` leaves out
 	+@$(call run_parts,$(OTHER_PARTS))
 
 test-all: $(STAMP) ## Run all tests, JOBS=6 at a time (each part's last line lists what its skipped tests need)
 	+@$(call run_parts,$(QUICK_PARTS) $(OTHER_PARTS))
 
 e2e: $(STAMP) ## Run all end-to-end tests
-	+@$(call run_parts,$(filter-out in-process,$(QUICK_PARTS) $(OTHER_PARTS)))
+	+@$(call run_parts,$(filter-out in-process slow,$(QUICK_PARTS) $(OTHER_PARTS)))
 
 # In-process tests rarely wait, and each further worker would have to collect them all. Timed tests need spare CPU.
 WORKERS = -n $(JOBS)
-part/in-process: WORKERS = -n logical --maxprocesses $(JOBS)
+part/in-process part/slow: WORKERS = -n logical --maxprocesses $(JOBS)
 part/quick-timed part/rest-timed: WORKERS = -n $$((($(JOBS) + 1) / 2))
 
 part/%: $(STAMP)
@@ -106,7 +106,7 @@ proto: $(STAMP) ## Regenerate the Python stubs from proto/
 sim: $(STAMP) ## Simulate Raft clusters with random seeds (SEED=7 replays one, MINUTES=60), then run the other simulations
 	@$(BIN)/python -m scripts.sim --jobs 2 $(if $(SEED),--seed $(SEED) --trace 100) $(if $(MINUTES),--minutes $(MINUTES))
 	@$(if $(SEED),:,PYTHONHASHSEED=0 HYPOTHESIS_PROFILE=soak $(BIN)/python -m pytest -q -n 2 tests/sim/test_orchestrator.py \
-		tests/sim/test_production.py tests/properties tests/unit/manager/raft/log)
+		tests/sim/test_production.py tests/sim/test_regression_seeds.py tests/properties tests/unit/manager/raft/log)
 
 sim-planted: $(STAMP) ## Inject bugs into Raft one at a time and report which invariant catches each, and how quickly
 	@$(BIN)/python -m scripts.sim --planted --jobs 2

@@ -13,7 +13,7 @@ import pytest
 
 from scripts.cluster import ROOT
 from tests.support import durations
-from tests.support.parts import E2E, PARTS, QUICK, TIMED, part_of
+from tests.support.parts import E2E, PARTS, QUICK, SLOW, TIMED, part_of
 
 CONFTEST = """
 from tests.support.parts_plugin import PartsPlugin, add_part_option as pytest_addoption
@@ -22,7 +22,7 @@ def pytest_configure(config):
     config.pluginmanager.register(PartsPlugin(config))
 """
 PASSING = "def test_it(): ...\n"
-LISTED = {E2E + name for name in TIMED.union(*QUICK.values())}
+LISTED = {E2E + name for name in TIMED.union(*QUICK.values())} | SLOW
 
 
 def write_suite(root: Path, modules: Iterable[str]) -> None:

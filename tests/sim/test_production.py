@@ -1,6 +1,7 @@
 """Seeded random sequences of commands and faults, checked against the rules in `production/`.
 
-Replay a failed seed with SWARMPY_SEED=<seed>. `make sim` runs many more.
+Replay a failed seed with SWARMPY_SEED=<seed>. `make sim` runs many more. Once its bug is fixed, add the seed to
+`test_regression_seeds.py`.
 """
 
 from __future__ import annotations
@@ -28,12 +29,6 @@ from tests.sim.production.simulation import (
 )
 from tests.sim.raft.planted import patched
 
-REGRESSION_SEEDS = (
-    *(60, 66, 67, 106, 248, 278, 399, 588, 653, 732, 766, 1149, 1451),
-    *(1644, 1662, 1688, 1734, 1760, 2050, 2062, 10046, 10269, 10281, 10351),
-    *(912, 1070, 2070, 20107, 20182, 60012, 60099, 70008, 123, 700, 1514),
-    *(174, 249, 263, 495, 622, 764, 806, 1916, 1937, 2089, 10142, 70830),
-)
 FIXED_SEEDS = (
     *range(25),
     *range(FIRST_PROGRAM_SEED, FIRST_PROGRAM_SEED + 5),
@@ -46,7 +41,6 @@ FIXED_SEEDS = (
     *HEALTH_SEEDS[:4],
     *MISSING_PROGRAM_SEEDS[:3],
     *SICK_SEEDS[:3],
-    *REGRESSION_SEEDS,
 )
 SOAK_SEEDS = (
     *range(FIRST_CUT_SEED + 100),

@@ -1,7 +1,8 @@
 """The division of the test suite into parts, which run one after another.
 
-`make test` runs the parts `in-process`, `quick` and `quick-timed`; `make test-rest` runs `rest` and `rest-timed`.
-A module is never split, because its tests may share a swarm. An end-to-end module that is not listed is in `rest`.
+`make test` runs the parts `in-process`, `quick` and `quick-timed`; `make test-rest` runs `slow`, `rest` and
+`rest-timed`. A module is never split, because its tests may share a swarm. A module that is not listed is in `rest` if
+it is an end-to-end module, and otherwise in `in-process`.
 """
 
 from __future__ import annotations
@@ -9,22 +10,38 @@ from __future__ import annotations
 from typing import Final
 
 E2E: Final = "tests/e2e/"
-PARTS: Final = ("in-process", "quick", "quick-timed", "rest", "rest-timed")
+PARTS: Final = ("in-process", "quick", "quick-timed", "slow", "rest", "rest-timed")
+
+SLOW: Final = frozenset(
+    {
+        "tests/properties/test_orchestrator.py",
+        "tests/sim/test_collisions.py",
+        "tests/sim/test_companions.py",
+        "tests/sim/test_production.py",
+        "tests/sim/test_program_faults.py",
+        "tests/sim/test_reboots.py",
+        "tests/sim/test_restores.py",
+        "tests/sim/test_transfers.py",
+        "tests/test_portability.py",
+        "tests/unit/worker/volume/test_huge_directories.py",
+    }
+)
+"""The slowest in-process modules. `make test` keeps those of deploys, updates and Raft, and the regression seeds."""
 
 QUICK: Final = {
     "Deploys": ("test_stack_releases.py", "test_swarm_images.py"),
     "Rollbacks": ("test_bad_updates.py", "test_canary.py"),
-    "HTTPS": ("test_acme_orders.py", "test_routes_containers.py"),
+    "HTTPS": ("test_routes_containers.py",),
     "Secrets": ("test_secrets.py",),
-    "Data": ("test_data_questions.py", "test_missing_data.py"),
-    "Servers": ("test_firewall.py", "test_mesh_capture.py"),
+    "Data": ("test_data_questions.py",),
+    "Servers": ("test_mesh_capture.py",),
     "Outages": ("test_local_restarts.py", "test_self_healing.py", "test_unreachable_node.py"),
-    "Monitoring": ("test_alerts.py", "test_kept_logs.py"),
+    "Monitoring": ("test_alerts.py",),
     "Teams": ("test_audit.py",),
     "Adoption": ("test_adopt_compose.py",),
     "Autoscaling": ("test_autoscaling.py",),
     "Docker's CLI": ("test_mounts.py",),
-    "Networks": ("test_container_networks.py", "test_service_discovery.py"),
+    "Networks": ("test_service_discovery.py",),
 }
 """The end-to-end modules of `make test`, by capability. Each row of the README's "What it does" has an entry."""
 
@@ -74,7 +91,7 @@ TIMED: Final = frozenset(
 def part_of(module: str) -> str:
     """Return the part of a test module, given its path from the top of the checkout."""
     if not module.startswith(E2E):
-        return "in-process"
+        return "slow" if module in SLOW else "in-process"
     name = module.removeprefix(E2E)
     part = "quick" if any(name in names for names in QUICK.values()) else "rest"
     return f"{part}-timed" if name in TIMED else part
