@@ -120,17 +120,63 @@ nav:
           - contributing/measuring.md
           - contributing/documentation.md
           - contributing/releasing.md
-      - Manager design: project/manager/DESIGN.md
-      - Raft design: project/manager/raft/DESIGN.md
-      - Access control design: project/manager/access/DESIGN.md
-      - Audit log design: project/manager/access/audit/DESIGN.md
-      - Client deploy design: project/swarmpy/deploy/DESIGN.md
-      - Client build design: project/swarmpy/shipping/DESIGN.md
-      - Gateway design: project/swarmpy/gateway/DESIGN.md
-      - Worker design: project/worker/DESIGN.md
-      - Load balancer design: project/worker/dataplane/proxy/DESIGN.md
-      - Routes design: project/worker/edge/DESIGN.md
-      - Dashboard design: project/swarmpy/dashboard/DESIGN.md
+      - Design:
+          - Data: project/swarmpy/model/storage/DESIGN.md
+          - The manager:
+              - Overview: project/manager/DESIGN.md
+              - The store: project/manager/store/DESIGN.md
+              - Raft: project/manager/raft/DESIGN.md
+              - Leadership: project/manager/leadership/DESIGN.md
+              - Membership: project/manager/membership/DESIGN.md
+              - The API: project/manager/api/DESIGN.md
+              - Access control: project/manager/access/DESIGN.md
+              - The audit log: project/manager/access/audit/DESIGN.md
+              - Services: project/manager/orchestrator/DESIGN.md
+              - Rollouts: project/manager/orchestrator/DESIGN-rollouts.md
+              - Stack deploys: project/manager/deploys/DESIGN.md
+              - Networks: project/manager/allocator/DESIGN.md
+              - Sessions with nodes: project/manager/dispatcher/DESIGN.md
+              - Volumes: project/manager/volumes/DESIGN.md
+              - Volume transfers: project/manager/transfers/DESIGN.md
+              - Backups: project/manager/backups/DESIGN.md
+              - Recovery: project/manager/recovery/DESIGN.md
+              - Swarm images: project/manager/images/DESIGN.md
+              - Routes and their certificates: project/manager/certificates/DESIGN.md
+              - Keys: project/manager/ca/DESIGN.md
+              - The mesh: project/manager/mesh/DESIGN.md
+              - Operations: project/manager/operations/DESIGN.md
+              - Stats: project/manager/stats/DESIGN.md
+              - Events, issues and alerts: project/manager/alerts/DESIGN.md
+          - The node:
+              - Overview: project/worker/DESIGN.md
+              - The supervisor: project/swarmpy/daemon/DESIGN.md
+              - The task host: project/worker/taskhost/DESIGN.md
+              - containerd: project/worker/containerd/DESIGN.md
+              - Threads and subprocesses: project/worker/concurrency/DESIGN.md
+              - The session: project/worker/session/DESIGN.md
+              - Tasks: project/worker/task/DESIGN.md
+              - Containers: project/worker/executor/container/DESIGN.md
+              - Standalone containers: project/worker/standalone/DESIGN.md
+              - Access to tasks: project/worker/access/DESIGN.md
+              - Images: project/worker/image/DESIGN.md
+              - Volumes: project/worker/volume/DESIGN.md
+              - Backups: project/worker/backup/DESIGN.md
+              - Adoption: project/worker/adoption/DESIGN.md
+              - Secrets and configs: project/worker/secrets/DESIGN.md
+              - Logs: project/worker/logs/DESIGN.md
+              - The reserve: project/worker/reserve/DESIGN.md
+              - Host faults: project/worker/host_faults/DESIGN.md
+              - The data plane: project/worker/dataplane/DESIGN.md
+              - The load balancer: project/worker/dataplane/proxy/DESIGN.md
+              - Routes: project/worker/edge/DESIGN.md
+              - Networks: project/worker/network/DESIGN.md
+              - Unreachable peers: project/worker/network/peers/DESIGN.md
+              - The mesh: project/worker/network/mesh/DESIGN.md
+              - Firewalls: project/worker/firewall/DESIGN.md
+          - Deploys in the client: project/swarmpy/deploy/DESIGN.md
+          - Builds in the client: project/swarmpy/deploy/packing/DESIGN.md
+          - The gateway: project/swarmpy/gateway/DESIGN.md
+          - The dashboard: project/swarmpy/dashboard/DESIGN.md
 
 theme:
   font: false  # system fonts: the site loads nothing from other hosts

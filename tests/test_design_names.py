@@ -18,7 +18,7 @@ import pytest
 ROOT = Path(__file__).resolve().parent.parent
 PRODUCT = ("swarmpy", "manager", "worker", "proto")
 CONTRIBUTOR_PAGES = [ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs/contributing").glob("*.md"))]
-PAGES = [*CONTRIBUTOR_PAGES, *sorted(page for top in PRODUCT for page in (ROOT / top).rglob("DESIGN.md"))]
+PAGES = [*CONTRIBUTOR_PAGES, *sorted(page for top in PRODUCT for page in (ROOT / top).rglob("DESIGN*.md"))]
 
 # Paths that exist only at run time, most of them in a node's state directory. Each covers everything below it.
 RUNTIME_PATHS = (

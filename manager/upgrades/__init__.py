@@ -1,1 +1,1 @@
-"""Upgrades of the whole swarm, which the leader executes from a stored plan. See manager/DESIGN.md."""
+"""Upgrades of the whole swarm, which the leader executes from a stored plan. See manager/operations/DESIGN.md."""

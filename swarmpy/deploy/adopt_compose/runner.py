@@ -1,4 +1,4 @@
-"""The steps of an adoption. "Adoption of a Compose project" in worker/DESIGN.md has the order of events."""
+"""The steps of an adoption. worker/adoption/DESIGN.md has the order of events."""
 
 from __future__ import annotations
 
