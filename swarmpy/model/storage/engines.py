@@ -81,8 +81,8 @@ _SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server
 _REDIS_TOOLS: Final = re.compile(r"(redis|valkey)-(cli|sentinel|benchmark|check-aof|check-rdb)|sleep|tail|true|echo")
 _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
 _SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
-_DATABASE_PATHS: Final = ("/var/lib/", "/data/", "/bitnami/")
-_SETTINGS_PATHS: Final = ("/etc/", "/usr/local/etc/", "/docker-entrypoint")
+DATABASE_PATHS: Final = ("/var/lib/", "/data/", "/bitnami/")
+SETTINGS_PATHS: Final = ("/etc/", "/usr/local/etc/", "/docker-entrypoint")
 _TEMPORARY_PATHS: Final = ("/tmp/", "/var/tmp/", "/run/", "/var/run/")
 _SCRATCH_PATHS: Final = (*_TEMPORARY_PATHS, "/var/cache/", "/var/log/")
 _SYSTEM_PATHS: Final = ("/dev/", "/proc/", "/sys/", "/var/lib/dnf/", "/var/lib/rpm/")
@@ -107,10 +107,8 @@ def database_mounts(spec: ServiceSpec, *, with_remote: bool = False) -> list[Mou
     """Return the local mounts that probably have a database server's data, rather than its settings or its dumps."""
     mounts = (writable_mounts if with_remote else local_mounts)(spec.task)
     mounts = [mount for mount in mounts if not is_system_path(mount.source)]
-    mounts = [
-        mount for mount in mounts if not is_scratch(mount.target) and not mount.target.startswith(_SETTINGS_PATHS)
-    ]
-    return [mount for mount in mounts if f"{mount.target}/".startswith(_DATABASE_PATHS)] or mounts
+    mounts = [mount for mount in mounts if not is_scratch(mount.target) and not mount.target.startswith(SETTINGS_PATHS)]
+    return [mount for mount in mounts if f"{mount.target}/".startswith(DATABASE_PATHS)] or mounts
 
 
 def is_disposable_directory(directory: str) -> bool:
