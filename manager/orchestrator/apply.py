@@ -13,11 +13,11 @@ from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, inherited_source
-from swarmpy.manager.policy.kept_files import find_continued, keeps_container_files, template_matcher
+from swarmpy.manager.policy.kept_files import find_continued, keeps_container_files
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.route_handovers import leave_restrictions
-from swarmpy.manager.policy.task_template import find_rollback_version
+from swarmpy.manager.policy.task_template import find_rollback_version, template_matcher
 from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS

@@ -13,40 +13,21 @@ If C has started on A's node, it has taken the files, and nothing is left to res
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from functools import cache
 
-from msgspec.structs import replace
-
-from swarmpy.manager.policy.task_template import template_key
+from swarmpy.manager.policy.task_template import template_matcher
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import SHUTTING_DOWN, is_shutting_down
 from swarmpy.model.states import FileFate, KeptFiles, Runtime, TaskState, VolumeAffinity
-from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
 
 def keeps_container_files(service: Service) -> bool:
     """Return whether a service's tasks pass their containers' files on. Those of a job start fresh."""
     return service.spec.task.runtime is Runtime.CONTAINER and not service.spec.mode.kind.is_job
-
-
-def template_matcher(
-    view: StoreView, service_id: str, number: int, *, ignores_restarts: bool = False
-) -> Callable[[int], bool]:
-    """Return a function that tells whether a version of a service runs the same tasks as version `number`."""
-
-    @cache
-    def key(other: int) -> bytes | None:
-        version = view.get(SERVICE_VERSIONS, version_id(service_id, other))
-        if version is not None and ignores_restarts:
-            task = replace(version.task, force_update=version.task.force_update - version.restarts)
-            version = replace(version, task=task)
-        return None if version is None else template_key(version)
-
-    return lambda other: other == number or (key(other) is not None and key(other) == key(number))
 
 
 def find_continued(slot_tasks: Iterable[Task], number: int, has_same_template: Callable[[int], bool]) -> str:

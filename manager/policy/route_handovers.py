@@ -19,10 +19,10 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.kept_files import template_matcher
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import has_ready_task
 from swarmpy.manager.policy.routes import all_routes
+from swarmpy.manager.policy.task_template import template_matcher
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from functools import cache
 from hashlib import sha256
 from typing import Final
 
 import msgspec
 
+from swarmpy.manager.store.tables import SERVICE_VERSIONS
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.image_volumes import without_image_volumes
-from swarmpy.model.workload.service import Service, ServiceVersion
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
 from swarmpy.model.workload.template import target_ports, task_template
 
 _ENCODER: Final = msgspec.msgpack.Encoder(order="deterministic")
@@ -49,3 +52,19 @@ def template_key(version: ServiceVersion) -> bytes:
     An update between two versions with the same digest does not replace tasks whose nodes are still eligible.
     """
     return sha256(_ENCODER.encode((version.service_id, *task_template(version.task, version.ports)))).digest()
+
+
+def template_matcher(
+    view: StoreView, service_id: str, number: int, *, ignores_restarts: bool = False
+) -> Callable[[int], bool]:
+    """Return a function that tells whether a version of a service runs the same tasks as version `number`."""
+
+    @cache
+    def key(other: int) -> bytes | None:
+        version = view.get(SERVICE_VERSIONS, version_id(service_id, other))
+        if version is not None and ignores_restarts:
+            task = msgspec.structs.replace(version.task, force_update=version.task.force_update - version.restarts)
+            version = msgspec.structs.replace(version, task=task)
+        return None if version is None else template_key(version)
+
+    return lambda other: other == number or (key(other) is not None and key(other) == key(number))
