@@ -31,6 +31,7 @@ from swarmpy.manager.access.token_reaper import TokenReaper
 from swarmpy.manager.alerts.delivery import AlertDelivery, NetworkSender
 from swarmpy.manager.alerts.failed_loops import RUN_WHILE_HALTED, AuxiliaryLoop, EssentialLoop, Loop, LoopFailure
 from swarmpy.manager.alerts.loop import AlertLoop
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.registry_logins import RegistryLoginMonitor, find_denied_images, has_vanished
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.keys import NetworkKeyRotator
@@ -263,15 +264,25 @@ class Manager:
 
     def _create_alert_loops(self) -> tuple[AlertLoop, AlertDelivery]:
         store, clock, failures = self._store, self._clock, self._loop_failures
-
-        def silent_nodes() -> dict[str, float]:
-            return {**self._autoscaler.silent_nodes(), **self._stats.unreported_nodes()}
-
-        sources = (self._stats.reports, self._dispatcher.route_problems, silent_nodes)
-        probes = (self._stats.peer_faults, self._stats.clock_offsets, self._logins.denied_pulls)
         delivery = AlertDelivery(store, clock, NetworkSender(os.environ), self._raft.read_barrier, failures)
-        outcomes = (self._logins.vanished_images, delivery.errors, self._stats.server_errors)
-        return AlertLoop(store, clock, self._random_bytes, *sources, failures, *probes, *outcomes), delivery
+
+        def observe() -> Observations:
+            return Observations(
+                store.view(),
+                clock.now(),
+                reports=self._stats.reports(),
+                route_problems=self._dispatcher.route_problems(),
+                peer_faults=self._stats.peer_faults(),
+                silent_nodes={**self._autoscaler.silent_nodes(), **self._stats.unreported_nodes()},
+                clock_offsets=self._stats.clock_offsets(),
+                loop_failures=failures,
+                denied_pulls=self._logins.denied_pulls(),
+                vanished_images=self._logins.vanished_images(),
+                delivery_errors=delivery.errors(),
+                server_errors=self._stats.server_errors(),
+            )
+
+        return AlertLoop(store, clock, self._random_bytes, observe, failures), delivery
 
     @cached_property
     def _backup_calls(self) -> ResticCalls:

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 from swarmpy.manager.alerts.advice import IssueAdvice
-from swarmpy.manager.alerts.silent_nodes import SWARM
+from swarmpy.manager.alerts.findings import SWARM, Owner, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import status_of, written_data
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, Omission
 from swarmpy.model.storage.backup_target import Ownership
@@ -21,34 +23,21 @@ from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.util.units import human_duration
 
 
-def backup_issues(view: StoreView, now: float) -> Iterator[ClusterIssue]:
+def backup_issues(observed: Observations) -> Iterator[ClusterIssue]:
     """Yield the issues of all backups.
 
     An issue with a volume's backup belongs to the volume's service. An issue with a backup of the swarm's state belongs
     to the backup target.
     """
+    view = observed.view
     yield from _directory_issues(view)
     yield from _narrowing_issues(view)
     for status in view.all(BACKUPS):
         kind, name = ("service", status.service) if status.volume else ("target", status.target)
         table: Table[Any] = SERVICES if status.volume else BACKUP_TARGETS
         owner = next(iter(view.find(table, "name", name)), None)
-        if owner is None or not status.schedule:
-            continue
-        for condition, summary, found, since in _problems(view, status, now):
-            yield ClusterIssue(
-                key=issue_key(condition, status.id),
-                severity=(Severity.CRITICAL if condition is Condition.BACKUP_DIVERGED else Severity.WARNING).value,
-                kind=kind,
-                object_id=owner.id,
-                name=name,
-                summary=f"{kind} {name} {summary}",
-                cause=found.cause,
-                fix=found.fix,
-                since=since,
-                condition=condition.value,
-                remedies=found.remedies,
-            )
+        if owner is not None and status.schedule:
+            yield from _status_issues(view, Owner(kind, owner.id, name), status, observed.now)
 
 
 def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
@@ -69,17 +58,8 @@ def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
                 what, fix = "its database", "unless you back it up in another way, set `x-swarmpy.backup`"
             else:
                 continue
-            yield ClusterIssue(
-                key=issue_key(Condition.BACKUP_MISSING, service.id),
-                severity=Severity.WARNING.value,
-                kind="service",
-                object_id=service.id,
-                name=service.name,
-                summary=f"service {service.name} has no backup of {what}",
-                cause=f"its data is in {data.claim.location}, which no backup covers",
-                fix=fix,
-                condition=Condition.BACKUP_MISSING.value,
-            )
+            found = IssueAdvice(f"its data is in {data.claim.location}, which no backup covers", fix)
+            yield new_issue(Condition.BACKUP_MISSING, service, f"has no backup of {what}", found)
             break
 
 
@@ -88,21 +68,17 @@ def _narrowing_issues(view: StoreView) -> Iterator[ClusterIssue]:
     for status in view.all(BACKUPS):
         if status.guard is None or not (narrowings := status.guard.narrowings):
             continue
-        service = next(iter(view.find(SERVICES, "name", status.service)), None)
+        owner = next(iter(view.find(SERVICES, "name", status.service)), None) or SWARM
         accept = remedies.accept_narrowing(status.volume)
-        yield ClusterIssue(
-            key=issue_key(Condition.BACKUP_NARROWED, status.id),
-            severity=Severity.WARNING.value,
-            kind="service" if service else SWARM,
-            object_id=service.id if service else SWARM,
-            name=service.name if service else SWARM,
-            summary=f"a deployer has narrowed the backups of {status.label}",
-            cause="; ".join(narrowings),
-            fix=f"undo the change if it was not intended, and have an admin run {accept.quoted}; until then, the last "
-            "backup from before it is kept",
-            condition=Condition.BACKUP_NARROWED.value,
-            remedies=(accept,),
+        fix = (
+            f"undo the change if it was not intended, and have an admin run {accept.quoted}; until then, the last "
+            "backup from before it is kept"
         )
+        summary, found = (
+            f"has narrowed the backups of {status.label}",
+            IssueAdvice("; ".join(narrowings), fix, (accept,)),
+        )
+        yield new_issue(Condition.BACKUP_NARROWED, owner, summary, found, subject="a deployer", key_id=status.id)
 
 
 def _is_saved(view: StoreView, claim: VolumeClaim) -> bool:
@@ -121,41 +97,47 @@ def restore_advice(view: StoreView, claims: Iterable[VolumeClaim], now: float) -
     return IssueAdvice("", fix, (restore,))
 
 
-def _problems(view: StoreView, status: BackupStatus, now: float) -> Iterator[tuple[Condition, str, IssueAdvice, float]]:
-    """Yield each issue of a backup status as a tuple of its condition, summary, advice and start time."""
+def _status_issues(view: StoreView, owner: Owner, status: BackupStatus, now: float) -> Iterator[ClusterIssue]:
+    issue = partial(new_issue, key_id=status.id)
     label, ended_at = status.label, status.backup.ended_at
     last = "there is no backup yet"
     if status.latest:
         last = f"the last {'' if status.shrinkage else 'good '}backup was made {_age(status, now)}"
     retry, commands = _retry(view, status)
     if status.has_diverged:
-        yield Condition.BACKUP_DIVERGED, f"has two histories of backups of {label}", _for_divergence(status), 0.0
+        summary = f"has two histories of backups of {label}"
+        yield issue(Condition.BACKUP_DIVERGED, owner, summary, _for_divergence(status), Severity.CRITICAL)
     if status.latest and status.shrinkage:
-        yield Condition.BACKUP_SHRUNK, f"has much less data in {label}", _for_shrinkage(status), 0.0
+        yield issue(Condition.BACKUP_SHRUNK, owner, f"has much less data in {label}", _for_shrinkage(status))
     if status.omission_error:
         cause, _, fix = status.omission_error.partition(": ")
-        yield Condition.BACKUP_MISSING, f"has no backup of {label}", IssueAdvice(cause, fix), 0.0
+        yield issue(Condition.BACKUP_MISSING, owner, f"has no backup of {label}", IssueAdvice(cause, fix))
     if error := status.problem or status.backup.error:
         found = IssueAdvice(error, f"{retry}; {last}", commands)
-        yield Condition.BACKUP_FAILED, f"failed to back up {label}", found, ended_at
+        yield issue(Condition.BACKUP_FAILED, owner, f"failed to back up {label}", found, since=ended_at)
     elif status.image_error:
         found = IssueAdvice(status.image_error, retry, commands)
-        yield Condition.BACKUP_FAILED, "lacks swarm images that are in use", found, ended_at
+        yield issue(Condition.BACKUP_FAILED, owner, "lacks swarm images that are in use", found, since=ended_at)
     elif status.retention_error:
         forever = "--backup-keep forever"
         if not status.volume:
             forever = f"swarmpy backup target update --keep-state forever {status.target}"
         found = IssueAdvice(status.retention_error, f"{retry}; for an append-only target, use `{forever}`", commands)
-        yield Condition.BACKUP_FAILED, f"cannot delete the expired backups of {label}", found, ended_at
+        yield issue(
+            Condition.BACKUP_FAILED, owner, f"cannot delete the expired backups of {label}", found, since=ended_at
+        )
     if now >= status.overdue_at:
         found = IssueAdvice(last, retry, commands) if status.problem or status.is_barred else _for_overdue(status, last)
-        yield Condition.BACKUP_OVERDUE, f"has an overdue backup of {label}", found, status.overdue_at
+        yield issue(
+            Condition.BACKUP_OVERDUE, owner, f"has an overdue backup of {label}", found, since=status.overdue_at
+        )
     if status.trial.error:
         verify = remedies.run_backup(status, BackupWork.TRIAL)
         found = IssueAdvice(
             status.trial.error, f"fix that, and run {verify.quoted}", () if status.problem else (verify,)
         )
-        yield Condition.BACKUP_UNVERIFIED, f"failed the trial restore of {label}", found, status.trial.ended_at
+        summary = f"failed the trial restore of {label}"
+        yield issue(Condition.BACKUP_UNVERIFIED, owner, summary, found, since=status.trial.ended_at)
 
 
 def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ...]]:

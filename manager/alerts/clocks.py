@@ -3,28 +3,32 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.clock_offsets import CLOCK_FIX, MAX_CLIENT_OFFSET_S, MAX_NODE_OFFSET_S, describe_offset
 from swarmpy.model.cluster.node import Node
 
 
-def clock_issues(view: StoreView, offsets_s: Mapping[str, float]) -> Iterator[ClusterIssue]:
+def clock_issues(observed: Observations) -> Iterator[Finding]:
     """Yield an issue for each node whose clock is too far from the median of all nodes' clocks.
 
     With only two nodes there is no majority, so the leader's clock is the reference.
-
-    Args:
-        offsets_s: how far each node's clock is ahead of the leader's, by node id.
     """
+    if (offsets_s := observed.clock_offsets) is None:
+        return
     has_majority = len(offsets_s) > 2
     right_s = statistics.median_low(offsets_s.values()) if has_majority else 0.0
-    for node_id, offset_s in offsets_s.items():
-        if abs(offset_s - right_s) >= MAX_NODE_OFFSET_S and (node := view.get(NODES, node_id)) is not None:
-            yield _issue(node, offset_s - right_s, "the other nodes'" if has_majority else "the leader's")
+    for node in observed.view.all(NODES):
+        if node.id not in offsets_s:
+            yield Undecided(node.id, Condition.CLOCK_WRONG)
+        elif abs(error_s := offsets_s[node.id] - right_s) >= MAX_NODE_OFFSET_S:
+            yield _issue(node, error_s, "the other nodes'" if has_majority else "the leader's")
 
 
 def with_client_clock_issue(
@@ -39,14 +43,6 @@ def with_client_clock_issue(
 
 
 def _issue(node: Node, offset_s: float, reference: str) -> ClusterIssue:
-    return ClusterIssue(
-        key=issue_key(Condition.CLOCK_WRONG, node.id),
-        severity=Severity.WARNING.value,
-        kind="node",
-        object_id=node.id,
-        name=node.name,
-        summary=f"node {node.name} has a clock that is {describe_offset(offset_s)} {reference}",
-        cause="schedules, the expiry of certificates and tokens, and the order of logs depend on the time",
-        fix=CLOCK_FIX,
-        condition=Condition.CLOCK_WRONG.value,
-    )
+    summary = f"has a clock that is {describe_offset(offset_s)} {reference}"
+    cause = "schedules, the expiry of certificates and tokens, and the order of logs depend on the time"
+    return new_issue(Condition.CLOCK_WRONG, node, summary, IssueAdvice(cause, CLOCK_FIX))

@@ -4,18 +4,21 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.clones import machine_ref, undecided_clones
 from swarmpy.model.cluster.node import Node, NodeClone
 
 
-def clone_issues(view: StoreView) -> Iterator[ClusterIssue]:
-    for node in view.all(NODES):
+def clone_issues(observed: Observations) -> Iterator[ClusterIssue]:
+    for node in observed.view.all(NODES):
         if clones := undecided_clones(node):
-            yield _issue(view, node, clones)
+            yield _issue(observed.view, node, clones)
 
 
 def _issue(view: StoreView, node: Node, clones: list[NodeClone]) -> ClusterIssue:
@@ -29,19 +32,9 @@ def _issue(view: StoreView, node: Node, clones: list[NodeClone]) -> ClusterIssue
     steps = [f"to {choice.description}, run {choice.quoted}" for choice in choices]
     if node.manager is not None:
         steps.append("to switch to a clone, demote the node first")
-    return ClusterIssue(
-        key=issue_key(Condition.NODE_CLONED, node.id),
-        severity=Severity.WARNING.value,
-        kind="node",
-        object_id=node.id,
-        name=node.name,
-        summary=f"node {node.name} has a clone",
-        cause=(
-            f"the machines at {node.addr} and {', '.join(clone.addr for clone in clones)} have the same identity; the "
-            "first was heard earlier, so only it runs tasks"
-        ),
-        fix="; or ".join(steps),
-        remedies=choices,
-        since=clones[0].since,
-        condition=Condition.NODE_CLONED.value,
+    cause = (
+        f"the machines at {node.addr} and {', '.join(clone.addr for clone in clones)} have the same identity; the "
+        "first was heard earlier, so only it runs tasks"
     )
+    found = IssueAdvice(cause, "; or ".join(steps), choices)
+    return new_issue(Condition.NODE_CLONED, node, "has a clone", found, since=clones[0].since)

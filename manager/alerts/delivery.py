@@ -14,11 +14,11 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.messages import MailMessage, Message, alert_message
+from swarmpy.manager.alerts.observations import DeliveryFailure
 from swarmpy.manager.alerts.policy import next_to_send
 from swarmpy.manager.alerts.routing import alerts_in_queue
 from swarmpy.manager.alerts.smtp import send_mail
 from swarmpy.manager.alerts.transport import DeliveryError, Endpoint, Sender
-from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.alerts.webhook import HttpWebhookSender
 from swarmpy.manager.store.data_key import ensure_data_key
 from swarmpy.manager.store.store import Store

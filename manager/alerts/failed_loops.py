@@ -7,9 +7,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Owner, new_issue
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 
 
 class Loop(enum.Enum):
@@ -20,9 +22,9 @@ class Loop(enum.Enum):
         return self.name.lower().replace("_", " ")
 
     @property
-    def issue_key(self) -> str:
-        """The key of the loop's issue. It names no node, so that an alert lasts across leaders."""
-        return issue_key(Condition.CONTROL_LOOP_FAILED, self.name.lower())
+    def key_id(self) -> str:
+        """The id in the key of the loop's issue. It names no node, so that an alert lasts across leaders."""
+        return self.name.lower()
 
 
 class EssentialLoop(Loop):
@@ -124,15 +126,12 @@ def _loop_issue(view: StoreView, loop: Loop, failure: LoopFailure) -> ClusterIss
         if isinstance(loop, EssentialLoop)
         else "it is restarted automatically"
     )
-    return ClusterIssue(
-        key=loop.issue_key,
-        severity=(Severity.CRITICAL if loop in _CRITICAL else Severity.WARNING).value,
-        kind="node",
-        object_id=failure.node_id,
-        name=name,
-        summary=f"node {name} has a failing control loop: {loop.label}",
-        cause=f"it failed {times} with {failure.error}; while it is down, {loop.value}",
-        fix=f"{action}; find `loop_failed` in `journalctl -u swarmpyd` on {name}, and report it",
-        since=failure.since,
-        condition=Condition.CONTROL_LOOP_FAILED.value,
+    found = IssueAdvice(
+        f"it failed {times} with {failure.error}; while it is down, {loop.value}",
+        f"{action}; find `loop_failed` in `journalctl -u swarmpyd` on {name}, and report it",
+    )
+    owner, summary = Owner("node", failure.node_id, name), f"has a failing control loop: {loop.label}"
+    severity = Severity.CRITICAL if loop in _CRITICAL else Severity.WARNING
+    return new_issue(
+        Condition.CONTROL_LOOP_FAILED, owner, summary, found, severity, since=failure.since, key_id=loop.key_id
     )

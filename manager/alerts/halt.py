@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from swarmpy.manager.alerts.silent_nodes import SWARM
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import SWARM, new_issue
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.policy.halt import unaccepted_states, uncompared_nodes
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.newer_copies import outdated_claims
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.cluster.state_history import NewerState
 
 _MAX_SHOWN: Final = 10
@@ -27,24 +28,21 @@ def halt_issue(view: StoreView) -> ClusterIssue | None:
     differences = [*sorted(outdated), *(text for state in states for text in _differences(view, state))]
     unheard = uncompared_nodes(view)
     uncompared = f". Not connected, so any newer data there is unknown: {_listed(unheard)}" if unheard else ""
-    return ClusterIssue(
-        key=issue_key(Condition.STATE_OUTDATED, SWARM),
-        severity=Severity.CRITICAL.value,
-        kind=SWARM,
-        object_id=SWARM,
-        name=SWARM,
-        summary="the swarm is halted, because its managers have older state than its nodes",
-        cause=f"{nodes} seen changes that the managers lack, as after a restore of their disks: "
+    found = IssueAdvice(
+        f"{nodes} seen changes that the managers lack, as after a restore of their disks: "
         + (_listed(differences, "; ") or "the same tasks run there, but their routes or endpoints may differ")
         + uncompared,
-        fix=(
-            "to keep the changes, run `swarmpy swarm leave --force` on each manager, and restore a newer snapshot with "
-            "`swarmpy swarm restore URL` or `swarmpy swarm snapshot restore FILE`; to give them up, run "
-            f"{remedies.ACCEPT_OLDER_STATE.quoted}, which removes the unexpected tasks and keeps all volumes"
-        ),
-        remedies=(remedies.ACCEPT_OLDER_STATE,),
-        since=min(state.since for state in states),
-        condition=Condition.STATE_OUTDATED.value,
+        "to keep the changes, run `swarmpy swarm leave --force` on each manager, and restore a newer snapshot with "
+        "`swarmpy swarm restore URL` or `swarmpy swarm snapshot restore FILE`; to give them up, run "
+        f"{remedies.ACCEPT_OLDER_STATE.quoted}, which removes the unexpected tasks and keeps all volumes",
+        (remedies.ACCEPT_OLDER_STATE,),
+    )
+    summary, since = (
+        "is halted, because its managers have older state than its nodes",
+        min(state.since for state in states),
+    )
+    return new_issue(
+        Condition.STATE_OUTDATED, SWARM, summary, found, Severity.CRITICAL, since=since, subject="the swarm"
     )
 
 

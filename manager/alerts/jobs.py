@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts import advice
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
 from swarmpy.manager.alerts.replicas import last_failure
-from swarmpy.model.alerts.issues import Condition
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.spec.schedule import load_timezone, next_run_after
 from swarmpy.model.spec.service_spec import Schedule
 from swarmpy.model.states import ConcurrencyPolicy, RunState, TaskState
@@ -26,17 +27,8 @@ STUCK_FACTOR: Final = 2
 """A stuck run has lasted at least `STUCK_AFTER_S`, and this many times as long as the job's longest successful run."""
 
 
-class JobIssue(NamedTuple):
-    condition: Condition
-    summary: str
-    advice: IssueAdvice
-    since: float = 0.0
-
-
-def find_job_issues(
-    service: Service, tasks: Collection[Task], now: float, *, is_blocked: bool
-) -> Iterator[JobIssue | Condition]:
-    """Yield a job's issues, and the bare conditions that are neither an issue nor known to be over.
+def find_job_issues(service: Service, tasks: Collection[Task], now: float, *, is_blocked: bool) -> Iterator[Finding]:
+    """Yield the findings about a job's runs.
 
     Args:
         is_blocked: a task has no node. That has its own issue, which also explains why the run does not end.
@@ -49,9 +41,9 @@ def find_job_issues(
     elif last is not None and results.failures > last.is_cut_short:
         # A job counts as failed until a later run completes, not just until that run starts.
         found = advice.for_failed_run(service, last)
-        yield JobIssue(Condition.JOB_FAILED, f"failed in run {last.iteration}", found, last.ended_at)
+        yield new_issue(Condition.JOB_FAILED, service, f"failed in run {last.iteration}", found, since=last.ended_at)
     elif last is None or results.failures or results.replaced_since:
-        yield Condition.JOB_FAILED
+        yield Undecided(service.id, Condition.JOB_FAILED)
     if schedule is None:
         return
     try:
@@ -59,13 +51,15 @@ def find_job_issues(
     except SwarmError:
         cause = f"the leader does not know the time zone {schedule.timezone}"
         found = IssueAdvice(cause, "have an admin install or update the package tzdata on all managers")
-        yield JobIssue(Condition.JOB_STUCK, "starts no scheduled runs", found)
+        yield new_issue(Condition.JOB_STUCK, service, "starts no scheduled runs", found)
         return
     if (stuck := _find_stuck_run(service, schedule, results, now)) is not None:
-        yield Condition.JOB_STUCK if retrying or is_blocked else stuck
+        yield Undecided(service.id, Condition.JOB_STUCK) if retrying or is_blocked else stuck
 
 
-def _find_retrying_run(service: Service, tasks: Collection[Task], results: RunSummary, now: float) -> JobIssue | None:
+def _find_retrying_run(
+    service: Service, tasks: Collection[Task], results: RunSummary, now: float
+) -> ClusterIssue | None:
     """Return the issue of an active run in which a task keeps failing, unless a later run has succeeded."""
     succeeded = results.last.iteration if results.last is not None and not results.failures else 0
     for run in reversed(service.runs):
@@ -78,11 +72,12 @@ def _find_retrying_run(service: Service, tasks: Collection[Task], results: RunSu
             failed = last_failure(task for task in own if task.slot_id == newest.slot_id)
             if failed is None or not failed.has_program_fault:  # the node's issue reports a broken program
                 found = advice.for_retrying_run(service, failed, count)
-                return JobIssue(Condition.JOB_FAILED, f"keeps failing in run {run.iteration}", found, run.started_at)
+                summary = f"keeps failing in run {run.iteration}"
+                return new_issue(Condition.JOB_FAILED, service, summary, found, since=run.started_at)
     return None
 
 
-def _find_stuck_run(service: Service, schedule: Schedule, results: RunSummary, now: float) -> JobIssue | None:
+def _find_stuck_run(service: Service, schedule: Schedule, results: RunSummary, now: float) -> ClusterIssue | None:
     """Return the issue of a run that has lasted far too long, and was still active when the next one was due.
 
     Under the policy `replace` no single run lasts long, so consecutive replaced runs count as one.
@@ -103,13 +98,13 @@ def _find_stuck_run(service: Service, schedule: Schedule, results: RunSummary, n
     duration = human_duration(now - since).lower()
     if not replaced_since:
         found = _for_stuck_run(service, schedule, run, duration, usual)
-        return JobIssue(Condition.JOB_STUCK, f"is stuck in run {run.iteration}", found, since)
+        return new_issue(Condition.JOB_STUCK, service, f"is stuck in run {run.iteration}", found, since=since)
     cause = f"for {duration}, each run was replaced by the next before it had finished; {usual}"
     fix = (
         f"read `swarmpy service logs {service.name}`; if the runs only need more time, let them finish with "
         f"`swarmpy service update --schedule-concurrency forbid {service.name}`"
     )
-    return JobIssue(Condition.JOB_STUCK, "finishes none of its runs", IssueAdvice(cause, fix), since)
+    return new_issue(Condition.JOB_STUCK, service, "finishes none of its runs", IssueAdvice(cause, fix), since=since)
 
 
 def _for_stuck_run(service: Service, schedule: Schedule, run: Run, duration: str, usual: str) -> IssueAdvice:

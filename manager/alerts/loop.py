@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import dataclasses
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
 import structlog
 
-from swarmpy.manager.alerts.error_streaks import ServerErrors
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures, loop_issues
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
-from swarmpy.manager.alerts.pairs import FaultReport
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.policy import IssueTimers, issues_to_start
 from swarmpy.manager.alerts.routing import alerts_in_queue, apply_mutes, issues_for
-from swarmpy.manager.alerts.undelivered import DeliveryFailure
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import ALERT_MUTES, ALERT_RECEIVERS, ALERTS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.alerts.receivers import Alert, AlertMute, AlertReceiver, ReceiverKind
-from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.util.aio.stalls import must_finish
 from swarmpy.util.clock import Clock, wait_with_timeout
 from swarmpy.util.ids import RandomBytes, new_id
@@ -35,8 +32,8 @@ class AlertLoop:
     """The control loop that starts and ends alerts. It is idle without receivers and mutes. It can be restarted.
 
     Args:
-        reports, route_problems, silent_nodes, loop_failures, peer_faults, clock_offsets, denied_pulls,
-            vanished_images, delivery_errors, server_errors: see `find_issues`.
+        observe: returns the current observations.
+        loop_failures: the state of the control loops, which is reported even if `observe` raises.
     """
 
     def __init__(
@@ -44,22 +41,11 @@ class AlertLoop:
         store: Store,
         clock: Clock,
         random_bytes: RandomBytes,
-        reports: Callable[[], Mapping[str, StatsReport]],
-        route_problems: Callable[[], Mapping[str, Sequence[str]]],
-        silent_nodes: Callable[[], Mapping[str, float]],
+        observe: Callable[[], Observations],
         loop_failures: LoopFailures,
-        peer_faults: Callable[[], Mapping[str, FaultReport]],
-        clock_offsets: Callable[[], Mapping[str, float]],
-        denied_pulls: Callable[[], Mapping[str, bool | None]],
-        vanished_images: Callable[[], Mapping[str, bool | None]],
-        delivery_errors: Callable[[], Mapping[str, DeliveryFailure]],
-        server_errors: Callable[[], Mapping[str, Sequence[ServerErrors]]],
     ) -> None:
         self._store, self._clock, self._random_bytes = store, clock, random_bytes
-        self._reports, self._route_problems, self._silent_nodes = reports, route_problems, silent_nodes
-        self._loop_failures, self._peer_faults, self._clock_offsets = loop_failures, peer_faults, clock_offsets
-        self._denied_pulls, self._vanished_images = denied_pulls, vanished_images
-        self._delivery_errors, self._server_errors = delivery_errors, server_errors
+        self._observe, self._loop_failures = observe, loop_failures
 
     def list_issues(self) -> list[ClusterIssue]:
         """Return the current issues.
@@ -91,10 +77,7 @@ class AlertLoop:
                     await watch.wait()
 
     def _find_issues(self) -> DetectedIssues:
-        view, now = self._store.view(), self._clock.now()
-        sources = (self._route_problems(), self._silent_nodes(), self._loop_failures, self._peer_faults())
-        probes = (self._clock_offsets(), self._denied_pulls(), self._vanished_images(), self._delivery_errors())
-        return self._with_mutes(find_issues(view, self._reports(), now, *sources, *probes, self._server_errors()))
+        return self._with_mutes(find_issues(self._observe()))
 
     def _with_mutes(self, findings: DetectedIssues) -> DetectedIssues:
         return dataclasses.replace(findings, issues=apply_mutes(self._store.view(), findings, self._clock.now()))

@@ -6,8 +6,9 @@ from collections.abc import Collection, Iterator
 from ipaddress import ip_address
 from typing import Final
 
-from msgspec.structs import replace
-
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Owner, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.programs import has_fault
 from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.policy.remedies import CANCEL_CONVERSION, CONVERT_TO_MESH, DECLINE_MESH
@@ -15,7 +16,7 @@ from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERV
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.data_moves import has_no_other_node
 from swarmpy.manager.volumes.groups import stays_with_volumes
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.host_programs import ProgramUse
 from swarmpy.model.cluster.node import Node, NodeMesh
@@ -30,27 +31,27 @@ _MAX_NAMES: Final = 20
 _FOLLOW: Final = "`swarmpy swarm update --mesh` shows the progress"
 
 
-def mesh_issues(view: StoreView, now_s: float) -> Iterator[ClusterIssue]:
-    cluster = find_cluster(view)
-    if cluster is None:
+def mesh_issues(observed: Observations) -> Iterator[ClusterIssue]:
+    view = observed.view
+    if (cluster := find_cluster(view)) is None:
         return
     nodes = view.all(NODES)
     if _awaits_choice(cluster, nodes):
         yield _missing_mesh(view, cluster, nodes)
     for node in nodes:
         if node.mesh is not None:
-            yield from _node_issues(node, node.mesh, now_s, is_alone=len(nodes) == 1)
+            yield from _node_issues(node, node.mesh, observed.now, is_alone=len(nodes) == 1)
         elif cluster.spec.mesh is None and _uses_unknown_mesh(cluster, node):
             cause = "the swarm was restored from a snapshot that was saved before its conversion"
             fix = "run `swarmpy swarm update --mesh`, with the former `--mesh-range` and `--mesh-port` if you set them"
-            yield _issue(node, Condition.MESH_FAILED, "is on a mesh that the swarm does not know", cause, fix)
+            yield _failure(node, "is on a mesh that the swarm does not know", cause, fix)
     leaders = (node for node in view.find(NODES, "group", MANAGERS) if node.manager and node.manager.leader)
     if (problems := cluster.mesh_status.problems) and (leader := next(leaders, None)):
         cause = problems[0] + (f"; and {len(problems) - 1} more" if len(problems) > 1 else "")
         fix = "fix that, and the conversion continues; `swarmpy swarm update --mesh` lists all problems"
-        issue = _stuck_conversion(leader, "cannot start the switch to the mesh", cause, fix)
+        summary, found = "cannot start the switch to the mesh", _for_stuck_conversion(cause, fix)
         # The key names no node, so it survives a leader change.
-        yield replace(issue, key=issue_key(Condition.MESH_CONVERSION_STUCK, cluster.id))
+        yield new_issue(Condition.MESH_CONVERSION_STUCK, leader, summary, found, key_id=cluster.id)
 
 
 def _uses_unknown_mesh(cluster: Cluster, node: Node) -> bool:
@@ -74,19 +75,14 @@ def _missing_mesh(view: StoreView, cluster: Cluster, nodes: Collection[Node]) ->
     shown = ", ".join(names[:_MAX_NAMES]) + (f" and {len(names) - _MAX_NAMES} more" if len(names) > _MAX_NAMES else "")
     stops = f", and stops those of {shown} while their node switches" if names else ""
     convert = ", then ".join((*steps, f"run {CONVERT_TO_MESH.quoted}"))
-    return ClusterIssue(
-        key=issue_key(Condition.MESH_MISSING, cluster.id),
-        severity=Severity.WARNING.value,
-        kind="swarm",
-        object_id=cluster.id,
-        name=cluster.spec.name,
-        summary="application traffic between nodes is not encrypted",
-        cause="the swarm has no mesh, so requests, cookies and passwords cross the network in clear",
-        fix=f"{convert}. It asks first, replaces every task, one node at a time{stops}. "
+    found = IssueAdvice(
+        "the swarm has no mesh, so requests, cookies and passwords cross the network in clear",
+        f"{convert}. It asks first, replaces every task, one node at a time{stops}. "
         f"To do without the mesh, run {DECLINE_MESH.quoted}",
-        condition=Condition.MESH_MISSING.value,
-        remedies=(CONVERT_TO_MESH, DECLINE_MESH),
+        (CONVERT_TO_MESH, DECLINE_MESH),
     )
+    owner, subject = Owner("swarm", cluster.id, cluster.spec.name), "application traffic between nodes"
+    return new_issue(Condition.MESH_MISSING, owner, "is not encrypted", found, subject=subject)
 
 
 def _cannot_move(view: StoreView, service: Service) -> bool:
@@ -102,8 +98,8 @@ def _cannot_move(view: StoreView, service: Service) -> bool:
 def _node_issues(node: Node, mesh: NodeMesh, now_s: float, *, is_alone: bool) -> Iterator[ClusterIssue]:
     if mesh.turn is not None and mesh.turn.message and now_s - mesh.turn.since >= TURN_STUCK_S:
         cause, fix = f"its switch {mesh.turn.message}", f"fix what it waits for, and it continues; {_FOLLOW}"
-        issue = _stuck_conversion(node, "holds up the conversion to the mesh", cause, fix)
-        yield replace(issue, since=mesh.turn.since)
+        summary, found = "holds up the conversion to the mesh", _for_stuck_conversion(cause, fix)
+        yield new_issue(Condition.MESH_CONVERSION_STUCK, node, summary, found, since=mesh.turn.since)
     if node.is_down or (node.is_on_mesh and has_fault(node, ProgramUse.MESH)):
         return
     fix = f"fix that on {node.name}, which then continues by itself"
@@ -112,29 +108,18 @@ def _node_issues(node: Node, mesh: NodeMesh, now_s: float, *, is_alone: bool) ->
         if not cause:
             cause = "it has not switched to its mesh address"
             fix = f"check that the mesh's UDP port is open, and read `journalctl -u swarmpyd` on {node.name}"
-        yield _issue(node, Condition.MESH_FAILED, "is not on the mesh, so it has no tasks or ports", cause, fix)
+        yield _failure(node, "is not on the mesh, so it has no tasks or ports", cause, fix)
     elif node.is_on_mesh and node.mesh_problem:
-        yield _issue(node, Condition.MESH_FAILED, "has a problem with the mesh", node.mesh_problem, fix)
+        yield _failure(node, "has a problem with the mesh", node.mesh_problem, fix)
     if (node.description.mesh or MeshReport()).driver is MeshDriver.USERSPACE and mesh.address and not is_alone:
         cause = "its kernel has no WireGuard module, and wireguard-go is slower and takes more CPU"
         fix = f"install a kernel with the module on {node.name}, and reboot it"
-        yield _issue(node, Condition.MESH_IN_USERSPACE, "runs the mesh with wireguard-go", cause, fix)
+        yield new_issue(Condition.MESH_IN_USERSPACE, node, "runs the mesh with wireguard-go", IssueAdvice(cause, fix))
 
 
-def _stuck_conversion(node: Node, summary: str, cause: str, fix: str) -> ClusterIssue:
-    fix = f"{fix}; or run {CANCEL_CONVERSION.quoted}"
-    return replace(_issue(node, Condition.MESH_CONVERSION_STUCK, summary, cause, fix), remedies=(CANCEL_CONVERSION,))
+def _for_stuck_conversion(cause: str, fix: str) -> IssueAdvice:
+    return IssueAdvice(cause, f"{fix}; or run {CANCEL_CONVERSION.quoted}", (CANCEL_CONVERSION,))
 
 
-def _issue(node: Node, condition: Condition, summary: str, cause: str, fix: str) -> ClusterIssue:
-    return ClusterIssue(
-        key=issue_key(condition, node.id),
-        severity=(Severity.CRITICAL if condition is Condition.MESH_FAILED else Severity.WARNING).value,
-        kind="node",
-        object_id=node.id,
-        name=node.name,
-        summary=f"node {node.name or node.id} {summary}",
-        cause=cause,
-        fix=fix,
-        condition=condition.value,
-    )
+def _failure(node: Node, summary: str, cause: str, fix: str) -> ClusterIssue:
+    return new_issue(Condition.MESH_FAILED, node, summary, IssueAdvice(cause, fix), Severity.CRITICAL)

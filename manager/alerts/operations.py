@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Owner, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.operations.waits import list_operations
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access.users import Role
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy
 from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.reports.operation import Operation, OperationKind
 
@@ -18,12 +21,13 @@ UNFINALIZED_UPGRADE_S: Final = 3600.0
 """How long an upgrade may wait to be finalized before that is an issue. An admin first has to check the services."""
 
 
-def operation_issues(view: StoreView, others: Collection[ClusterIssue], now: float) -> Iterator[ClusterIssue]:
+def operation_issues(observed: Observations, others: Collection[ClusterIssue]) -> Iterator[ClusterIssue]:
     """Yield an issue for each operation, such as an upgrade or a reboot, that has been waiting for too long.
 
     An operation is skipped if an issue in `others` already suggests one of the commands that would unblock it. It is
     also skipped if it waits for another waiting operation, so that only the root cause is reported.
     """
+    view, now = observed.view, observed.now
     offered = {remedy.command for issue in others for remedy in issue.remedies}
     operations = list_operations(view, now)
     waiting = {operation.id for operation in operations if operation.waits_for}
@@ -53,33 +57,27 @@ def _remedies(operation: Operation) -> tuple[Remedy, ...]:
 
 
 def _issue(view: StoreView, operation: Operation) -> ClusterIssue:
-    kind, object_id, name = _owner(view, operation)
-    run = "have an admin run" if kind == "service" and operation.role_to_cancel is Role.ADMIN else "run"
+    owner = _owner(view, operation)
+    run = "have an admin run" if owner.kind == "service" and operation.role_to_cancel is Role.ADMIN else "run"
     steps = [f"{run} {remedy.quoted} to {remedy.description}" for remedy in _remedies(operation)]
     if operation.resume is None:
         steps.insert(0, "fix what it waits for, and it continues")
-    return ClusterIssue(
-        key=issue_key(Condition.OPERATION_WAITING, operation.id),
-        severity=Severity.WARNING.value,
-        kind=kind,
-        object_id=object_id,
-        name=name,
-        summary=f"{operation.label} is waiting",
-        cause=f"it {operation.waits_for}",
-        fix="; or ".join(steps) + (f" ({operation.cancel_problem})" if operation.cancel_problem else ""),
-        since=operation.waiting_since,
-        condition=Condition.OPERATION_WAITING.value,
-        remedies=_remedies(operation),
+    fix = "; or ".join(steps) + (f" ({operation.cancel_problem})" if operation.cancel_problem else "")
+    found, since = IssueAdvice(f"it {operation.waits_for}", fix, _remedies(operation)), operation.waiting_since
+    return new_issue(
+        Condition.OPERATION_WAITING,
+        owner,
+        "is waiting",
+        found,
+        since=since,
+        subject=operation.label,
+        key_id=operation.id,
     )
 
 
-def _owner(view: StoreView, operation: Operation) -> tuple[str, str, str]:
-    """Return the kind, id and name of the object that an operation's issue belongs to.
-
-    That object decides who can see the issue and which mutes apply to it.
-    """
+def _owner(view: StoreView, operation: Operation) -> Owner:
     for service in view.find(SERVICES, "name", operation.service):
-        return "service", service.id, service.name
+        return Owner("service", service.id, service.name)
     if (node := view.get(NODES, operation.node_id)) is not None:
-        return "node", node.id, node.name
-    return "operation", operation.id, operation.id
+        return Owner("node", node.id, node.name)
+    return Owner("operation", operation.id, operation.id)

@@ -9,8 +9,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
+from swarmpy.manager.alerts.observations import FaultReport, Observations
 from swarmpy.manager.policy.pair_advice import (
     NodePair,
     explain_black_hole,
@@ -19,8 +22,8 @@ from swarmpy.manager.policy.pair_advice import (
     explain_unreachable,
 )
 from swarmpy.manager.store.tables import NODES
-from swarmpy.manager.store.view import StoreView, cluster_spec
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.manager.store.view import cluster_spec
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.ping import PeerFault
@@ -29,13 +32,6 @@ from swarmpy.model.placement.desired_slots import RUNTIME_CAPABILITIES
 BROKEN_AFTER_S: Final = 30.0
 """How long a fault must last while both nodes are up. By then, the managers have marked a lost node as down."""
 _MAX_NAMES: Final = 3
-
-
-class FaultReport(NamedTuple):
-    """A node's latest report, and how long ago it arrived."""
-
-    faults: Sequence[PeerFault]
-    age_s: float = 0.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,30 +54,22 @@ class _BrokenPath:
         return self.pair.source.id, self.pair.target.id
 
 
-def pair_issues(view: StoreView, reports: Mapping[str, FaultReport], now: float) -> tuple[list[ClusterIssue], set[str]]:
-    """Return the issues of broken network paths, and the keys of the issues whose state is not known yet.
-
-    An issue whose state is not known must neither start nor end an alert.
-
-    Args:
-        reports: each node's latest fault report, by node ID. Reports are missing for a while after a leader election
-            or a worker's start.
-    """
+def pair_issues(observed: Observations) -> Iterator[Finding]:
+    """Yield the issues of broken paths. Reports are missing for a while after an election or a worker's start."""
+    view, reports = observed.view, observed.peer_faults
     spec, nodes = cluster_spec(view), {node.id: node for node in view.all(NODES)}
     present = {node.id: node for node in nodes.values() if _is_present(node)}
-    paths = list(_broken_paths(present, reports, spec, now))
+    paths = list(_broken_paths(present, reports, spec, observed.now))
     # An issue about one node may rest on the report of any other node, so no issue ends while a report is missing.
     is_complete = all(node.id in reports for node in present.values() if _sends_reports(node))
-    issues, undecided = [], set()
     for condition in (Condition.PEERS_UNREACHABLE, Condition.MTU_BLACK_HOLE, Condition.PACKET_LOSS):
-        undecided |= {issue_key(condition, node) for node in nodes if not is_complete or node not in present}
+        yield from (Undecided(node_id, condition) for node_id in nodes if not is_complete or node_id not in present)
         for group in _connected([path for path in paths if path.condition is condition]):
             node = nodes[_most_affected(group)]
             if certain := [path for path in group if path.is_certain]:
-                issues.append(_issue(condition, node, certain, spec))
+                yield _issue(condition, node, certain, spec)
             else:
-                undecided.add(issue_key(condition, node.id))
-    return issues, undecided - {issue.key for issue in issues}
+                yield Undecided(node.id, condition)
 
 
 def _sends_reports(node: Node) -> bool:
@@ -143,28 +131,18 @@ def _issue(condition: Condition, node: Node, paths: Sequence[_BrokenPath], spec:
     peers = sorted({other for path in own for other in path.pair.names} - {name}) or [name]
     listed = ", ".join(peers[:_MAX_NAMES]) + (f" and {len(peers) - _MAX_NAMES} more" if peers[_MAX_NAMES:] else "")
     if example.fault.blocked_overlays:
-        severity, summary = Severity.CRITICAL, f"node {name} cannot exchange overlay traffic with {listed}"
+        severity, summary = Severity.CRITICAL, f"cannot exchange overlay traffic with {listed}"
         cause, fix = explain_blocked_overlays(example.pair, example.fault.blocked_overlays, spec)
     elif example.fault.loss:
-        severity, summary = Severity.WARNING, f"node {name} has a lossy link to {listed}"
+        severity, summary = Severity.WARNING, f"has a lossy link to {listed}"
         cause, fix = explain_loss(example.pair, example.fault.loss)
     elif example.fault.mtu is None:
-        severity, summary = Severity.CRITICAL, f"node {name} is cut off from {listed}"
+        severity, summary = Severity.CRITICAL, f"is cut off from {listed}"
         cause, fix = explain_unreachable(example.pair, spec)
     else:
-        severity, summary = Severity.WARNING, f"node {name} cannot exchange full-size packets with {listed}"
+        severity, summary = Severity.WARNING, f"cannot exchange full-size packets with {listed}"
         cause, fix = explain_black_hole(example.pair, example.fault.mtu)
     if len(own) < len(paths):
         cause += "; pairs of other nodes are broken too"
-    return ClusterIssue(
-        key=issue_key(condition, node.id),
-        severity=severity.value,
-        kind="node",
-        object_id=node.id,
-        name=node.name,
-        summary=summary,
-        cause=cause,
-        fix=f"{fix}; then check with `swarmpy node ping`",
-        since=min(path.since for path in own),
-        condition=condition.value,
-    )
+    found = IssueAdvice(cause, f"{fix}; then check with `swarmpy node ping`")
+    return new_issue(condition, node, summary, found, severity, since=min(path.since for path in own))

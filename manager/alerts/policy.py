@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from swarmpy.manager.alerts.issues import STATS_GRACE_S, DetectedIssues
+from swarmpy.manager.alerts.issues import DetectedIssues
+from swarmpy.manager.alerts.nodes import STATS_GRACE_S
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, issue_key
 from swarmpy.model.alerts.receivers import MAX_QUEUED_MESSAGES, Alert
 

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, new_issue
 from swarmpy.manager.policy.routes import edge_settings, meets_route_constraints
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
@@ -29,16 +30,17 @@ from swarmpy.model.workload.task import Task
 CONDITIONS: Final = (Condition.PROGRAM_UNUSABLE, Condition.PROGRAM_NEEDS_ATTENTION)
 
 
-def find_program_issues(view: StoreView, node: Node) -> Iterator[tuple[Condition, Severity, str, IssueAdvice]]:
+def find_program_issues(view: StoreView, node: Node) -> Iterator[Finding]:
     """Yield one issue for the programs that the node needs and cannot use, and one for harmless program faults."""
     faults = node.description.program_faults
     uses = _uses_on(view, node) if faults else set()
     if unusable := faults_for(faults, uses):
         severity = Severity.CRITICAL if faults_for(unusable, CONTAINERD_USES) else Severity.WARNING
-        yield Condition.PROGRAM_UNUSABLE, severity, f"cannot use {_names(unusable)}", _advice(node, unusable)
+        summary = f"cannot use {_names(unusable)}"
+        yield new_issue(Condition.PROGRAM_UNUSABLE, node, summary, _advice(node, unusable), severity)
     if harmless := [fault for fault in faults if not fault.uses]:
         summary = f"needs attention for {_names(harmless)}"
-        yield Condition.PROGRAM_NEEDS_ATTENTION, Severity.WARNING, summary, _advice(node, harmless)
+        yield new_issue(Condition.PROGRAM_NEEDS_ATTENTION, node, summary, _advice(node, harmless))
 
 
 def has_fault(node: Node, use: ProgramUse) -> bool:

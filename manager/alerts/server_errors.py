@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final
 
 from swarmpy.compose.named_hosts import named_hosts
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.error_streaks import PORTS, ServerErrors
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy.releases import latest_release, undo_advice
-from swarmpy.manager.store.tables import RELEASE_WATCHES
+from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.networking.endpoints import AppProtocol
@@ -20,6 +22,28 @@ from swarmpy.util.units import format_rounded_percentage
 _MAX_NAMED: Final = 3
 _OUTAGE_RATIO: Final = 0.9
 _OUTAGES: Final = (Condition.REPLICAS_MISSING, Condition.DATA_MISSING, Condition.CONFIRMATION_AWAITED)
+
+
+def server_error_issues(observed: Observations, others: Collection[ClusterIssue]) -> Iterator[Finding]:
+    """Yield an issue for each service with failing requests, unless an issue in `others` explains them."""
+    view, errors = observed.view, observed.server_errors
+    broken = {watch.id: watch for watch in view.all(RELEASE_WATCHES) if is_partly_broken(watch)}
+    for service in filter(None, (view.get(SERVICES, service_id) for service_id in {*errors, *broken})):
+        streaks = errors.get(service.id, ())
+        if failing := sorted(row for row in streaks if row.address in served_addresses(service)):
+            summary, found = "fails most requests", _for_server_errors(view, service, failing)
+            since = observed.now - max(row.duration_s for row in failing)
+        elif (watch := broken.get(service.id)) is not None:
+            summary, found = "fails more requests since a release", _for_release_errors(view, service, watch)
+            since = watch.broken_at
+        else:
+            if not streaks:
+                yield Undecided(service.id, Condition.SERVER_ERRORS)
+            continue
+        if _is_explained(service, others):
+            yield Undecided(service.id, Condition.SERVER_ERRORS)
+        else:
+            yield new_issue(Condition.SERVER_ERRORS, service, summary, found, Severity.CRITICAL, since=since)
 
 
 def served_addresses(service: Service) -> set[str]:
@@ -38,7 +62,7 @@ def is_partly_broken(watch: ReleaseWatch) -> bool:
     return any(limit.errors < _OUTAGE_RATIO * limit.requests for limit in watch.exceeded)
 
 
-def is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
+def _is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
     """Return whether another issue explains the errors: the service is down, or one that its environment names is."""
     hosts = set(named_hosts(service.spec))
     needed = {service.name, *hosts, *(f"{service.stack}_{host}" for host in hosts if service.stack)}
@@ -47,7 +71,7 @@ def is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
     )
 
 
-def for_server_errors(view: StoreView, service: Service, failing: Sequence[ServerErrors]) -> IssueAdvice:
+def _for_server_errors(view: StoreView, service: Service, failing: Sequence[ServerErrors]) -> IssueAdvice:
     watch = view.get(RELEASE_WATCHES, service.id)
     release = watch.release if watch is not None and watch.exceeded else latest_release(view, service)
     cause = f"{_describe_failures(service, failing)}; the last change was {release.summary}"
@@ -55,7 +79,7 @@ def for_server_errors(view: StoreView, service: Service, failing: Sequence[Serve
     return IssueAdvice(cause, f"read `swarmpy service logs {service.name}`; if that change is the cause, {undo}")
 
 
-def for_release_errors(view: StoreView, service: Service, watch: ReleaseWatch) -> IssueAdvice:
+def _for_release_errors(view: StoreView, service: Service, watch: ReleaseWatch) -> IssueAdvice:
     usual = format_rounded_percentage(watch.exceeded[0].usual_ratio)
     cause = f"{_describe_failures(service, watch.exceeded)}, against {usual} before {watch.release.summary}"
     undo = undo_advice(view, service.stack, watch.release)

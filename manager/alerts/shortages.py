@@ -5,9 +5,10 @@ from __future__ import annotations
 import heapq
 from collections.abc import Callable, Iterable, Iterator
 from operator import attrgetter, itemgetter
-from typing import Final, NamedTuple
+from typing import Final
 
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import Condition, Severity
@@ -25,26 +26,19 @@ nearly all of its memory."""
 CONDITIONS: Final = (Condition.DISK_USAGE, Condition.MEMORY_USAGE)
 
 
-class Shortage(NamedTuple):
-    condition: Condition
-    severity: Severity
-    summary: str
-    advice: IssueAdvice
-
-
-def find_shortages(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
-    """Yield a node's shortages of disk space, inodes and memory.
-
-    If it is not known whether a shortage exists, yield its `Condition` in place of a `Shortage`.
-    """
+def find_shortages(view: StoreView, node: Node, report: StatsReport | None) -> Iterator[Finding]:
+    """Yield a node's shortages of disk space, inodes and memory."""
+    if report is None:
+        yield Undecided(node.id, *CONDITIONS)
+        return
     yield from _check_disk(view, node, report)
     yield from _check_memory(view, node, report)
 
 
-def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
+def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Finding]:
     disk = report.disk
     if disk is None or DISK_RECOVERED < disk.fullness <= DISK_WARNING:
-        yield Condition.DISK_USAGE
+        yield Undecided(node.id, Condition.DISK_USAGE)
     elif disk.fullness > DISK_WARNING:
         cause = "a file system with the node's state, images or volumes is nearly full"
         if disk.inode_ratio > disk.byte_ratio:
@@ -68,13 +62,13 @@ def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Sh
             cause += _largest("removed volumes that are still kept", sizes, human_bytes)
             fix = f"have an admin delete removed volumes with `swarmpy volume rm --node {node.name} VOLUME`; {fix}"
         severity = Severity.CRITICAL if disk.fullness > DISK_CRITICAL else Severity.WARNING
-        yield Shortage(Condition.DISK_USAGE, severity, summary, IssueAdvice(cause, fix))
+        yield new_issue(Condition.DISK_USAGE, node, summary, IssueAdvice(cause, fix), severity)
 
 
-def _check_memory(view: StoreView, node: Node, report: StatsReport) -> Iterator[Shortage | Condition]:
+def _check_memory(view: StoreView, node: Node, report: StatsReport) -> Iterator[Finding]:
     total, used = report.memory_total_bytes, report.machine.memory_bytes
     if not total or used is None:
-        yield Condition.MEMORY_USAGE
+        yield Undecided(node.id, Condition.MEMORY_USAGE)
         return
     left = (total - used) / min(total, MAX_COUNTED_MEMORY_BYTES)
     if report.evicted_task or left < MEMORY_LEFT_WARNING:
@@ -83,9 +77,9 @@ def _check_memory(view: StoreView, node: Node, report: StatsReport) -> Iterator[
         cause += f"{human_bytes(max(int(total - used), 0))} of {human_bytes(total)} is available"
         cause += _largest("the largest tasks", _by_task(view, node, report, attrgetter("memory_bytes")), human_bytes)
         fix = "limit a service with `swarmpy service update --limit-memory SIZE SERVICE`, or add memory or a node"
-        yield Shortage(Condition.MEMORY_USAGE, Severity.WARNING, summary, IssueAdvice(cause, fix))
+        yield new_issue(Condition.MEMORY_USAGE, node, summary, IssueAdvice(cause, fix))
     elif left < MEMORY_LEFT_RECOVERED:
-        yield Condition.MEMORY_USAGE
+        yield Undecided(node.id, Condition.MEMORY_USAGE)
 
 
 def _by_task(

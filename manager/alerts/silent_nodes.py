@@ -6,10 +6,11 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import SWARM, new_issue
 from swarmpy.manager.alerts.outages import has_data_on_node, with_services
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.reports.task_waits import TaskWait
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.security.server_certificates import format_time
@@ -17,7 +18,6 @@ from swarmpy.security.server_certificates import format_time
 MAX_NAMED_NODES: Final = 100
 """The most nodes to name in the suggested command. Once the user has run that command, the issue names the next
 nodes."""
-SWARM: Final = "swarm"
 
 
 def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[ClusterIssue]:
@@ -29,21 +29,14 @@ def network_issues(view: StoreView, waits: Iterable[TaskWait]) -> Iterator[Clust
     remedy = remedies.replace_tasks(view, nodes[:MAX_NAMED_NODES])
     rest = f", and then the command for the other {len(nodes) - MAX_NAMED_NODES}" if nodes[MAX_NAMED_NODES:] else ""
     tasks = "1 task that may still be running is" if len(held) == 1 else f"{len(held)} tasks that may still run are"
-    issue = ClusterIssue(
-        key=issue_key(Condition.NETWORK_SUSPECTED, SWARM),
-        severity=Severity.WARNING.value,
-        kind=SWARM,
-        object_id=SWARM,
-        name=SWARM,
-        summary="most workers fell silent together",
-        cause=f"the network is the likely cause, so {tasks} not replaced before "
+    found = IssueAdvice(
+        f"the network is the likely cause, so {tasks} not replaced before "
         f"{format_time(min(wait.ruling.until for wait in held))}, unless a service needs them sooner",
-        fix=f"check the network between the managers and the workers; if the machines are gone, run {remedy.quoted}"
-        + rest,
-        since=min(node.absence.since for node in nodes if node.absence),
-        condition=Condition.NETWORK_SUSPECTED.value,
-        remedies=(remedy,),
+        f"check the network between the managers and the workers; if the machines are gone, run {remedy.quoted}{rest}",
+        (remedy,),
     )
+    summary, since = "fell silent together", min(node.absence.since for node in nodes if node.absence)
+    issue = new_issue(Condition.NETWORK_SUSPECTED, SWARM, summary, found, since=since, subject="most workers")
     yield with_services(issue, [wait.service for wait in held])
 
 

@@ -5,19 +5,21 @@ from __future__ import annotations
 import bisect
 from collections.abc import Iterator
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.tables import NETWORKS, NODES
-from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.network import Network
 from swarmpy.model.networking.subnets import parse_range, range_contains
 
 
-def subnet_issues(view: StoreView) -> Iterator[ClusterIssue]:
+def subnet_issues(observed: Observations) -> Iterator[ClusterIssue]:
     """Yield one issue for each network that hides a node's address, and so its neighbors, from the network's tasks."""
-    nodes = {address: node for node in view.all(NODES) for address in node.own_addresses}
+    nodes = {address: node for node in observed.view.all(NODES) for address in node.own_addresses}
     addresses = sorted((parsed, address) for address in nodes if (parsed := parse_range(address)))
-    for network in view.all(NETWORKS):
+    for network in observed.view.all(NETWORKS):
         if network.spec.is_lan or (subnet := parse_range(network.subnet)) is None:
             continue
         index = bisect.bisect_left(addresses, subnet[0], key=lambda entry: entry[0][0])
@@ -28,14 +30,9 @@ def subnet_issues(view: StoreView) -> Iterator[ClusterIssue]:
 
 def _issue(network: Network, node: Node, address: str) -> ClusterIssue:
     # The network is named by its ID, since the users of other stacks see a node's issues too.
-    return ClusterIssue(
-        key=issue_key(Condition.SUBNET_OVERLAP, network.id),
-        severity=Severity.WARNING.value,
-        kind="node",
-        object_id=node.id,
-        name=node.name,
-        summary=f"node {node.name} has an address inside a network of the swarm",
-        cause=f"{address} is in {network.subnet}, so that network's tasks cannot reach the hosts in this range",
-        fix=f"find the network with `swarmpy network inspect {network.id}`, and move its services to a new one",
-        condition=Condition.SUBNET_OVERLAP.value,
+    found = IssueAdvice(
+        f"{address} is in {network.subnet}, so that network's tasks cannot reach the hosts in this range",
+        f"find the network with `swarmpy network inspect {network.id}`, and move its services to a new one",
     )
+    summary = "has an address inside a network of the swarm"
+    return new_issue(Condition.SUBNET_OVERLAP, node, summary, found, key_id=network.id)

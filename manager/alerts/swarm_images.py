@@ -4,20 +4,24 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy.swarm_images import can_hold, holders, image_uses, ready_holders
 from swarmpy.manager.store.tables import NODES, SERVICES, SWARM_IMAGES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity, issue_key
+from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.spec.swarm_image import COPIES, SwarmImage
 from swarmpy.model.workload.service import Service
 
 
-def image_issues(view: StoreView) -> Iterator[ClusterIssue]:
+def image_issues(observed: Observations) -> Iterator[ClusterIssue]:
     """Yield an issue for each service that uses an image that is stored in the swarm on too few nodes.
 
     If a service has several such images, the issue names the worst-affected image. A swarm of one node needs only one
     copy.
     """
+    view = observed.view
     images = view.all(SWARM_IMAGES)
     wanted = min(COPIES, max(1, sum(map(can_hold, view.all(NODES))))) if images else 0
     short = [image for image in images if len(ready_holders(view, image)) < wanted]
@@ -43,14 +47,7 @@ def _issue(view: StoreView, service: Service, image: SwarmImage, *, is_current: 
     other_fix = "have another node up, with free disk space" if ready else "upload the image again"
     if not ready and not is_current:
         other_fix = f"give up that version with `swarmpy image rm --swarm --force {image.id}`"
-    return ClusterIssue(
-        key=issue_key(Condition.IMAGE_COPIES_MISSING, service.id),
-        severity=(Severity.CRITICAL if is_current and not ready else Severity.WARNING).value,
-        kind="service",
-        object_id=service.id,
-        name=service.name,
-        summary=f"service {service.name} has {'only one' if ready else 'no'} copy of {which}",
-        cause="; ".join(causes),
-        fix=f"bring back node {down[0]}, or {other_fix}" if down else other_fix,
-        condition=Condition.IMAGE_COPIES_MISSING.value,
-    )
+    summary = f"has {'only one' if ready else 'no'} copy of {which}"
+    found = IssueAdvice("; ".join(causes), f"bring back node {down[0]}, or {other_fix}" if down else other_fix)
+    severity = Severity.CRITICAL if is_current and not ready else Severity.WARNING
+    return new_issue(Condition.IMAGE_COPIES_MISSING, service, summary, found, severity)

@@ -10,10 +10,13 @@ from typing import Final, NamedTuple
 
 from swarmpy.errors import precondition
 from swarmpy.manager.alerts.advice import IssueAdvice
+from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy import remedies
 from swarmpy.manager.policy.kept_files import acknowledged_for_node
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.storage.unsaved_files import MAX_RESCUED_BYTES, MAX_RESCUES, UnsavedDatabase, UnsavedFiles
@@ -95,7 +98,20 @@ def unsaved_databases(view: StoreView, reports: Mapping[str, StatsReport], stack
     return sorted(databases, key=lambda database: (database.volume, database.service, database.path))[:_MAX_DATABASES]
 
 
-def for_unsaved_files(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> IssueAdvice | None:
+def unsaved_file_issues(observed: Observations) -> Iterator[Finding]:
+    view = observed.view
+    reported = reported_by_service(view, observed.reports)
+    expected = (observed.reports.get(node.id) for node in view.all(NODES) if not node.is_down)
+    is_complete = all(report is not None and report.unsaved_files is not None for report in expected)
+    for service in view.all(SERVICES):
+        own = reported.get(service.name.casefold())
+        if own and (found := _for_unsaved_files(view, service, own)):
+            yield new_issue(Condition.UNSAVED_FILES, service, "has data outside its volumes", found)
+        elif not is_complete:
+            yield Undecided(service.id, Condition.UNSAVED_FILES)
+
+
+def _for_unsaved_files(view: StoreView, service: Service, reported: Sequence[ReportedFiles]) -> IssueAdvice | None:
     """Return the advice for a service's unsaved files, or None if all are acknowledged."""
     rescues = unacknowledged_rescues(service, reported)
     excess = _describe_excess(rescues)

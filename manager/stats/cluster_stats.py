@@ -11,7 +11,7 @@ import msgspec
 import structlog
 
 from swarmpy.manager.alerts.error_streaks import ServerErrors, ServerErrorTracker, count_requests
-from swarmpy.manager.alerts.pairs import FaultReport
+from swarmpy.manager.alerts.observations import FaultReport
 from swarmpy.manager.stats.history import UsageHistory
 from swarmpy.manager.stats.overload import LOOKBACK_S, is_failing
 from swarmpy.manager.stats.release_watches import ReleaseWatcher

@@ -14,6 +14,7 @@ from typing import Final
 
 from scripts.bench.report import median, print_table, report
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.state import StoreState
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import AppliedStateView, StoreView
@@ -54,7 +55,7 @@ def measure_ms(view: StoreView, expected_issues: int) -> float:
     rounds = []
     for _ in range(ROUNDS):
         started_s = time.process_time()
-        found = len(find_issues(view, {}, time.time()).issues)
+        found = len(find_issues(Observations(view, time.time())).issues)
         rounds.append((time.process_time() - started_s) * 1000)
         if found != expected_issues:
             raise RuntimeError(f"found {found} issues, expected {expected_issues}")

@@ -107,7 +107,7 @@ async def test_scheduling_continues_while_every_auxiliary_loop_fails(tmp_path, m
             return {one.key: one for one in await client.cluster.issues() if one.condition == "control_loop_failed"}
 
         async def all_fail():
-            return (await failing()).keys() == {loop.issue_key for loop in READING_LOOPS}
+            return (await failing()).keys() == {f"control_loop_failed/{loop.key_id}" for loop in READING_LOOPS}
 
         async def was_scheduled():
             return [task for task in await client.tasks.list() if task.pending_reason]
@@ -161,7 +161,9 @@ async def test_every_loop_that_follows_the_store_is_reported_when_it_hangs(tmp_p
         async def all_are_reported():
             reported.update(await hung())
             loops = (*AuxiliaryLoop, *EssentialLoop)
-            return reported >= {loop.issue_key for loop in loops if loop.name.lower() not in POLLING_LOOPS}
+            return reported >= {
+                f"control_loop_failed/{loop.key_id}" for loop in loops if loop.name.lower() not in POLLING_LOOPS
+            }
 
         async def none_hangs():
             return not await hung()

@@ -11,6 +11,7 @@ from swarmpy.api.v1 import backups_pb2
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.alerts.backups import backup_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.backups.loop import MAX_NODE_WAIT_S, BackupRunner
 from swarmpy.manager.backups.plan import FIRST_RETRY_S, OVERDUE_AFTER_S, with_work
 from swarmpy.manager.backups.restore_source import LATER_DELAYS_S
@@ -171,7 +172,9 @@ async def test_a_backup_that_cannot_start_becomes_overdue(world):
     await world.cluster.wait(130)
     assert not await world.conditions()
     later = world.cluster.clock.now() + OVERDUE_AFTER_S
-    assert [one.condition for one in backup_issues(world.cluster.store.view(), later)] == [Condition.BACKUP_OVERDUE]
+    assert [one.condition for one in backup_issues(Observations(world.cluster.store.view(), later))] == [
+        Condition.BACKUP_OVERDUE
+    ]
     await world.run()
     assert "no running task" in world.status().backup.error
 

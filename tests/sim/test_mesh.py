@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.mesh import TURN_STUCK_S, mesh_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.mesh.conversion_loop import GRACE_S
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES
 from swarmpy.manager.store.transaction import Transaction
@@ -282,7 +283,7 @@ async def test_plaintext_between_nodes_is_an_issue_until_an_admin_chooses(world:
 
         def look(tx: Transaction) -> None:
             node = tx.update(NODES, replace(tx.get(NODES, "w1"), data_addr=address))
-            found.extend(mesh_issues(tx, world.cluster.clock.now()))
+            found.extend(mesh_issues(Observations(tx, world.cluster.clock.now())))
             tx.update(NODES, replace(node, data_addr="w1"))
 
         await world.cluster.store.update(look)

@@ -13,6 +13,7 @@ from swarmpy.api.v1 import operations_pb2
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.operations import LONG_WAIT_S, UNFINALIZED_UPGRADE_S
 from swarmpy.manager.api.operations import OperationsServicer
 from swarmpy.manager.backups import plan
@@ -52,7 +53,7 @@ class OperationWorld(CollisionWorld):
         await self.until(lambda: len(self.target.calls) > calls)
 
     def issues_after(self, delay_s: float, *conditions: Condition) -> list[ClusterIssue]:
-        issues = find_issues(self.cluster.store.view(), {}, self.cluster.clock.now() + delay_s).issues
+        issues = find_issues(Observations(self.cluster.store.view(), self.cluster.clock.now() + delay_s)).issues
         return [issue for issue in issues if issue.condition in conditions]
 
 

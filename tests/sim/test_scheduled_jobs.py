@@ -3,6 +3,7 @@
 import pytest
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.policy import IssueTimers
 from swarmpy.model.spec.service_spec import Schedule, ServiceMode
 from swarmpy.model.states import ModeKind, RunState
@@ -35,7 +36,7 @@ class Jobs:
     async def wait(self, seconds):
         for _ in range(seconds // 2):
             await self.cluster.wait(2)
-            findings = find_issues(self.cluster.store.view(), {}, self.cluster.clock.now())
+            findings = find_issues(Observations(self.cluster.store.view(), self.cluster.clock.now()))
             findings.issues = [issue for issue in findings.issues if issue.condition.startswith("job_")]
             due, resolved = self._timers.observe(findings, self.firing, self.cluster.clock.monotonic())
             self.issues = {issue.condition: issue for issue in findings.issues}

@@ -14,6 +14,7 @@ from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.servicer import ControlServicer
 from swarmpy.manager.store.store import Store
@@ -136,7 +137,7 @@ def control_servicer(
         clock,
         random_bytes,
         *parts,
-        lambda: find_issues(store.view(), {}, clock.now()).issues,
+        lambda: find_issues(Observations(store.view(), clock.now())).issues,
         dict,
         options.pop("find_paths", unavailable),
         **options,

@@ -14,7 +14,7 @@ from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
 from swarmpy.manager.alerts.issues import find_issues
-from swarmpy.manager.alerts.undelivered import DeliveryFailure
+from swarmpy.manager.alerts.observations import DeliveryFailure
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call

@@ -16,6 +16,7 @@ from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.alerts.delivery import AlertDelivery
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop
 from swarmpy.manager.alerts.loop import AlertLoop
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.transport import DeliveryError
 from swarmpy.manager.api.alerts import AlertsServicer
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
@@ -46,22 +47,15 @@ class Rig:
         self.attempts, self.failures, self.hanging, self.disks, self.has_quorum = [], [], set(), {}, True
         self.loops, self.endpoints = {}, {}
         self.delivery = AlertDelivery(store, self.clock, self, self._read_barrier, self.loops)
-        self.loop = AlertLoop(
-            store,
-            self.clock,
-            os.urandom,
-            lambda: {node_id: disk_report(ratio) for node_id, ratio in self.disks.items()},
-            dict,
-            dict,
-            self.loops,
-            dict,
-            dict,
-            dict,
-            dict,
-            self.delivery.errors,
-            dict,
-        )
+        self.loop = AlertLoop(store, self.clock, os.urandom, self._observe, self.loops)
         self.api = AlertsServicer(GuardedStore(store, (), ()), self.clock, os.urandom, self, self.delivery.last_outcome)
+
+    def _observe(self):
+        reports = {node_id: disk_report(ratio) for node_id, ratio in self.disks.items()}
+        errors = self.delivery.errors()
+        return Observations(
+            self.store.view(), self.clock.now(), reports, loop_failures=self.loops, delivery_errors=errors
+        )
 
     async def send(self, endpoint, message):
         url = endpoint.url

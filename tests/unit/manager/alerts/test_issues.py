@@ -6,6 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS
 from swarmpy.model.cluster.activities import ActivityFault
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
@@ -55,9 +56,8 @@ def disk_report(used_ratio):
 async def find(*rows, disk=0.5, silent=None, report=None):
     async with running_store() as store:
         await store.update(lambda tx: [tx.create(TABLES[type(row)], row) for row in rows] and None)
-        return find_issues(
-            store.view(), {} if disk is None else {"n1": report or disk_report(disk)}, NOW, silent_nodes=silent
-        )
+        reports = {} if disk is None else {"n1": report or disk_report(disk)}
+        return find_issues(Observations(store.view(), NOW, reports, silent_nodes=silent or {}))
 
 
 async def only_issue(*rows, **options):
@@ -297,5 +297,5 @@ async def test_nodes_with_the_same_failing_work_share_one_issue():
         rows = (NODE, replace(NODE, id="n2", spec=NodeSpec(name="node2")))
         await store.update(lambda tx: [tx.create(NODES, row) for row in rows] and None)
         reports = dict.fromkeys(("n1", "n2"), with_faults(("log_forwarding", "tcp://logs:514: refused")))
-        (issue,) = find_issues(store.view(), reports, NOW).issues
+        (issue,) = find_issues(Observations(store.view(), NOW, reports)).issues
     assert issue.summary == "node node1 cannot forward its tasks' logs, and neither can node2"

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import DetectedIssues, find_issues
-from swarmpy.manager.alerts.pairs import FaultReport
+from swarmpy.manager.alerts.observations import FaultReport, Observations
 from swarmpy.manager.alerts.policy import IssueTimers
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
@@ -35,7 +35,7 @@ async def find(nodes: list[Node], reports: dict[str, FaultReport], *, fill: bool
         await put(store, CLUSTERS, Cluster(id="c", spec=spec))
         await put(store, NODES, *nodes)
         others = {one.id: HEALTHY for one in nodes if fill}
-        found = find_issues(store.view(), {}, NOW, peer_faults=others | reports)
+        found = find_issues(Observations(store.view(), NOW, peer_faults=others | reports))
     found.issues = [
         issue for issue in found.issues if issue.condition in ("peers_unreachable", "mtu_black_hole", "packet_loss")
     ]

@@ -5,6 +5,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.registry_logins import (
     DIGEST_INTERVAL_S,
     MAX_DIGESTS_PER_POLL,
@@ -58,7 +59,9 @@ class DigestRig:
     async def after(self, delay_s):
         """Return the services with the issue, and those for which it is undecided."""
         await self.clock.advance(delay_s)
-        found = find_issues(self.store.view(), {}, self.clock.now(), vanished_images=self.monitor.vanished_images())
+        found = find_issues(
+            Observations(self.store.view(), self.clock.now(), vanished_images=self.monitor.vanished_images())
+        )
         undecided = (key.partition("/") for key in sorted(found.undecided))
         affected = [issue.name for issue in found.issues if issue.condition == "image_vanished"]
         return affected, [name for condition, _, name in undecided if condition == "image_vanished"]
@@ -83,7 +86,7 @@ async def test_an_expired_login_is_an_issue_until_it_is_renewed():
         await put(store, SERVICE_VERSIONS, ServiceVersion(f"{name}.1", name, 1, name, TASK, pull_auth=auth))
 
     def findings():
-        return find_issues(store.view(), {}, clock.now(), denied_pulls=monitor.denied_pulls())
+        return find_issues(Observations(store.view(), clock.now(), denied_pulls=monitor.denied_pulls()))
 
     async def affected_after(delay_s):
         await clock.advance(delay_s)

@@ -5,6 +5,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.stats.cluster_stats import ClusterStats
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.cluster.node import Node, NodeSpec
@@ -47,7 +48,7 @@ class Site:
 
     @property
     def findings(self):
-        return find_issues(self.store.view(), {}, self.clock.now(), server_errors=self.stats.server_errors())
+        return find_issues(Observations(self.store.view(), self.clock.now(), server_errors=self.stats.server_errors()))
 
     @property
     def issue(self):

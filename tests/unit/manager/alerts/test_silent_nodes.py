@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.silent_nodes import MAX_NAMED_NODES
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
@@ -42,7 +43,7 @@ async def issues_of(
         await put(store, NODES, *(replace(down, id=name, spec=NodeSpec(name=name)) for name in names))
         await put(store, SERVICES, Service("s", spec))
         await put(store, TASKS, *tasks)
-        return {issue.condition: issue for issue in find_issues(store.view(), {}, SINCE + after_s).issues}
+        return {issue.condition: issue for issue in find_issues(Observations(store.view(), SINCE + after_s)).issues}
 
 
 async def test_one_issue_names_the_nodes_whose_tasks_wait_for_the_network() -> None:

@@ -1,6 +1,7 @@
 """Networks that hide the address of a node's second interface."""
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.tables import NETWORKS, NODES
 from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.networking.network import Network, NetworkSpec
@@ -18,6 +19,6 @@ async def test_only_an_overlay_network_with_a_nodes_address_is_an_issue():
     async with running_store() as store:
         await put(store, NODES, Node(id="n1", addr="203.0.113.1", state=NodeState.READY, description=description))
         await put(store, NETWORKS, *overlays, lan)
-        (issue,) = find_issues(store.view(), {}, 0.0).issues
+        (issue,) = find_issues(Observations(store.view(), 0.0)).issues
     assert issue.cause.startswith("10.0.1.5 is in 10.0.1.0/24")
     assert "`swarmpy network inspect net1`" in issue.fix

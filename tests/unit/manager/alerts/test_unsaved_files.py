@@ -6,6 +6,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
 from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import NODES, SERVICES
@@ -36,7 +37,7 @@ def reports(*files):
 
 
 def issues(api, *files):
-    return find_issues(api.store.view(), reports(*files), 0).issues
+    return find_issues(Observations(api.store.view(), 0, reports(*files))).issues
 
 
 async def test_the_issue_has_a_command_for_each_task(api):
@@ -56,8 +57,8 @@ async def test_acknowledged_paths_are_not_reported_for_later_tasks(api):
 
 @pytest.mark.parametrize("known", [{}, {"n": StatsReport(unsaved_files=None)}])
 async def test_an_alert_does_not_end_before_the_nodes_have_reported(api, known):
-    assert "unsaved_files/s" in find_issues(api.store.view(), known, 0).undecided
-    assert "unsaved_files/s" not in find_issues(api.store.view(), reports(), 0).undecided
+    assert "unsaved_files/s" in find_issues(Observations(api.store.view(), 0, known)).undecided
+    assert "unsaved_files/s" not in find_issues(Observations(api.store.view(), 0, reports())).undecided
 
 
 def rescue(name, size_bytes=1, *, is_displaced=False):

@@ -11,6 +11,7 @@ from swarmpy.deploy.adopt_compose.start import FirstStep
 from swarmpy.deploy.adopt_compose.undo import AdoptionUndo
 from swarmpy.errors import Code, precondition
 from swarmpy.manager.alerts.deploys import adoption_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.deploys.adoption_loop import INTERVAL_S, SILENCE_S, AdoptionMonitor
 from swarmpy.manager.store.tables import ADOPTIONS, NODES, STACK_DEPLOYS
 from swarmpy.model.deploys.adoption import Adoption, NodeSurvey, OldContainer, ProjectSummary
@@ -65,7 +66,7 @@ class Rig:
         return await self.client.adoptions.store(replace(await self.client.adoptions.store(RECORD), copied_at=1.0))
 
     def issues(self):
-        return list(adoption_issues(self.api.store.view()))
+        return list(adoption_issues(Observations(self.api.store.view(), 0.0)))
 
 
 @pytest.fixture

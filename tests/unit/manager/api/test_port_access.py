@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.open_ports import open_port_issues
 from swarmpy.manager.dispatcher.endpoints import node_address, service_endpoint
 from swarmpy.manager.orchestrator.apply import _roll_back
@@ -33,7 +34,7 @@ def sources(service):
 
 
 def issues(harness):
-    return list(open_port_issues(harness.store.view()))
+    return list(open_port_issues(Observations(harness.store.view(), 0.0)))
 
 
 def notes(service, new):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.routes_servicer import RoutesServicer
 from swarmpy.manager.certificates.dns_credentials import parse_credentials
 from swarmpy.manager.certificates.dns_provider import DnsAction, child_environment
@@ -91,7 +92,7 @@ class Rig:
         return next(one for route in routes for one in route.certificates if one.host == host)
 
     def issues(self):
-        found = find_issues(self.store.view(), {}, self.clock.now()).issues
+        found = find_issues(Observations(self.store.view(), self.clock.now())).issues
         return {(one.kind, one.condition): one for one in found if one.condition.startswith(("cert", "dns"))}
 
 

@@ -10,6 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.certificates import orders
 from swarmpy.manager.certificates.acme_api import OrderProgress, RenewalWindow
 from swarmpy.manager.certificates.errors import IssuanceError
@@ -117,7 +118,9 @@ class Rig:
 
     def issues(self, condition="certificate_failed"):
         return [
-            one for one in find_issues(self.store.view(), {}, self.clock.now()).issues if one.condition == condition
+            one
+            for one in find_issues(Observations(self.store.view(), self.clock.now())).issues
+            if one.condition == condition
         ]
 
 

@@ -12,6 +12,7 @@ from scripts.cluster import until
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.alerts.clones import clone_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.dispatcher.clones import HANDOVER_S, MAX_PROBE_WAIT_S, LeaderMachine
 from swarmpy.manager.store.tables import CLUSTERS, NODES
 from swarmpy.model import features
@@ -94,7 +95,7 @@ async def test_returning_original_displaces_its_clone(harness: DispatcherHarness
         await clone.wait_for_end()
     assert (await (await connect(harness, "b")).next("refusal")).clone_id == "b"
     assert (refused(harness), harness.node().boot_id) == (["b"], "a")
-    assert len(list(clone_issues(harness.store.view()))) == 1
+    assert len(list(clone_issues(Observations(harness.store.view(), 0.0)))) == 1
 
 
 async def test_refusal_that_the_managers_have_forgotten_is_recorded_again(harness: DispatcherHarness) -> None:
@@ -152,7 +153,7 @@ async def test_return_to_an_earlier_boot_makes_no_clone_of_a_machine_that_stays_
     restored = await connect(harness, "a")
     await reply(restored)
     await restored.next("welcome")
-    assert list(clone_issues(harness.store.view())) == []
+    assert list(clone_issues(Observations(harness.store.view(), 0.0))) == []
     assert machine_ref(harness.node(), "a", harness.node().addr) == harness.node().addr
 
 

@@ -16,6 +16,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.swarm_images import image_issues
 from swarmpy.manager.api.nodes import NodesApi
 from swarmpy.manager.api.swarm_images import SwarmImagesServicer
@@ -286,7 +287,7 @@ async def test_a_swarm_of_one_node_keeps_one_copy_without_complaint():
     async with image_swarm("a") as swarm:
         response = await swarm.commit(built())
         await swarm.create_service(web(response.status.image.id))
-        assert not response.warnings and not list(image_issues(swarm.store.view()))
+        assert not response.warnings and not list(image_issues(Observations(swarm.store.view(), 0.0)))
 
 
 @pytest.mark.parametrize(
@@ -343,10 +344,10 @@ async def test_lost_holders_are_reported_and_the_last_one_is_not_removed():
     async with image_swarm("ab") as swarm:
         await swarm.create_service(web(await swarm.push(built())))
         await swarm.set_node("a", state=NodeState.DOWN)
-        (issue,) = image_issues(swarm.store.view())
+        (issue,) = image_issues(Observations(swarm.store.view(), 0.0))
         assert (issue.severity, issue.summary) == ("warning", "service shop_web has only one copy of its image")
         await swarm.set_node("b", state=NodeState.DOWN)
-        (issue,) = image_issues(swarm.store.view())
+        (issue,) = image_issues(Observations(swarm.store.view(), 0.0))
         assert issue.severity == "critical" and "its holder a is down; its holder b is down" in issue.cause
         with pytest.raises(SwarmError, match="node b may have the last copy of the image"):
             await NodesApi(swarm.store, swarm.clock, lambda node, view: None).remove("b", "r1", force=False)

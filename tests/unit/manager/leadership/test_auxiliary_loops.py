@@ -13,6 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.port_monitor import UserPortMonitor
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailure
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.analysis.loop import RolloutAnalyzer
 from swarmpy.manager.api.services import ServicesApi
 from swarmpy.manager.leadership.control_loops import RECOVERY_S, AuxiliaryLoops
@@ -203,7 +204,7 @@ async def test_a_timed_promotion_waits_for_a_new_verdict_after_the_analysis_fail
 )
 async def test_a_service_that_needs_a_failing_loop_has_an_issue(loop, fields, summary):
     def summaries(failures):
-        issues = find_issues(store.view(), {}, 0.0, loop_failures=failures).issues
+        issues = find_issues(Observations(store.view(), 0.0, loop_failures=failures)).issues
         return [issue.summary for issue in issues if issue.condition == "control_loop_awaited"]
 
     web = Service(id="s", spec=ServiceSpec(name="web", **fields), autoscaled=ScalingDecision(replicas=0))

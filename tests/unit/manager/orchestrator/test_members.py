@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.data_overrides import override_member_wait
 from swarmpy.manager.operations.members import STATUS_REPORT_S
 from swarmpy.manager.store.tables import NODES, TASKS
@@ -77,7 +78,9 @@ async def test_an_update_waits_for_a_member_that_is_away_and_continues_when_it_i
         await swarm.clock.advance(3600)
         await swarm.settle()
         assert (versions(swarm), waiting(swarm)) == ({1: 1, 2: 1}, ((3,), (1, 2)))
-        issues = {issue.condition: issue for issue in find_issues(swarm.store.view(), {}, swarm.clock.now()).issues}
+        issues = {
+            issue.condition: issue for issue in find_issues(Observations(swarm.store.view(), swarm.clock.now())).issues
+        }
         assert issues["member_awaited"].cause == "db.1, db.2 will not be stopped until db.3 is ready"
         assert "`swarmpy service proceed db`" in issues["member_awaited"].fix
 

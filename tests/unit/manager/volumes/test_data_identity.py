@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher.endpoints import service_endpoint
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
@@ -204,7 +205,9 @@ async def test_prune_skips_the_volumes_that_a_service_waits_for(fields, expected
 
 
 def issues(swarm):
-    return [one for one in find_issues(swarm.store.view(), {}, swarm.clock.now()).issues if one.kind == "service"]
+    return [
+        one for one in find_issues(Observations(swarm.store.view(), swarm.clock.now())).issues if one.kind == "service"
+    ]
 
 
 async def test_missing_data_is_one_issue_whose_remedies_depend_on_the_other_copies():

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.issues import find_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.policy import ALERT_AFTER_S
 from swarmpy.manager.api.data_overrides import acknowledge_data, release_claims
 from swarmpy.manager.store.tables import NODES
@@ -21,7 +22,7 @@ REQUIRE = {"volume_affinity": VolumeAffinity.REQUIRE}
 
 
 def issue(swarm, condition):
-    issues = find_issues(swarm.store.view(), {}, swarm.clock.now()).issues
+    issues = find_issues(Observations(swarm.store.view(), swarm.clock.now())).issues
     return next((one for one in issues if one.condition == condition), None)
 
 

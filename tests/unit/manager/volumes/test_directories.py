@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.backups import backup_issues
+from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
@@ -344,4 +345,4 @@ async def test_a_database_in_a_directory_is_reported_to_have_no_backup(spec, con
         files = ("/srv/app.sqlite3", "/srv/app.conf")
         await swarm.report_directories({LOCAL: True, REMOTE: False} | dict.fromkeys(files, False), files)
         await swarm.deploy(spec)
-        assert [issue.condition for issue in backup_issues(swarm.store.view(), 0.0)] == conditions
+        assert [issue.condition for issue in backup_issues(Observations(swarm.store.view(), 0.0))] == conditions
