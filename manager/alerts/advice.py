@@ -197,8 +197,13 @@ def for_exited_service(service: Service, task: Task) -> IssueAdvice:
     return IssueAdvice(cause, f"{RESTART_ADVICE}, and deploy again")
 
 
-def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> IssueAdvice:
-    """Explain why a replica has no task that stays ready. `down` has the nodes that are down, by id."""
+def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node], disk_fix: str) -> IssueAdvice:
+    """Explain why a replica has no task that stays ready.
+
+    Args:
+        down: the nodes that are down, by id.
+        disk_fix: the fix if a full disk keeps the task from being prepared; otherwise empty.
+    """
     task, name = slot.task, service.name
     restart = f"`swarmpy service update --force {name}`"
     if task.is_wanted and task.node_id in down:
@@ -219,6 +224,7 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
         return IssueAdvice(f"{cause} (the restart policy does not replace it)", f"run {restart}")
     if slot.crashed is not None:
         cause, fix, _ = _for_stopped_task(service, slot.crashed)
+        fix = disk_fix or fix
         if not task.is_settled:
             return IssueAdvice(
                 f"{cause} (restarted {task.restarts} times in a row)" if task.restarts > 1 else cause, fix
@@ -235,7 +241,7 @@ def for_slot(service: Service, slot: StuckSlot, down: Mapping[str, Node]) -> Iss
         cause = f"{cause}: {_quote(task.not_ready_reason)}"
     if task.state in (TaskState.STARTING, TaskState.RUNNING):
         return IssueAdvice(cause, f"read `swarmpy service logs {name}`, and check the service's health check and ports")
-    return IssueAdvice(cause, f"run `swarmpy service ps {name}`; check that the node can pull the image")
+    return IssueAdvice(cause, disk_fix or f"run `swarmpy service ps {name}`; check that the node can pull the image")
 
 
 def _for_unhealthy_task(service: Service, task: Task) -> IssueAdvice:

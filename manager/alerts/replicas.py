@@ -2,14 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Container, Iterable, Sequence
+from collections.abc import Callable, Collection, Container, Iterable, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
 from typing import Final
 
+from swarmpy.manager.store.tables import NODES, TASKS
+from swarmpy.manager.store.view import StoreView
+from swarmpy.model.placement.required_capabilities import blocking_faults
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.workload.restart import time_since_start_allowed_s
-from swarmpy.model.workload.rollout_progress import is_withheld
+from swarmpy.model.workload.rollout_progress import is_withheld, prepare_grace_s
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason
@@ -46,7 +49,13 @@ class ReplicaCount:
     stuck: StuckSlot | None = None
 
 
-def count_replicas(service: Service, tasks: Collection[Task], down: Container[str], now: float) -> ReplicaCount:
+def count_replicas(
+    service: Service,
+    tasks: Collection[Task],
+    down: Container[str],
+    now: float,
+    is_excused: Callable[[Task], bool] = lambda _: False,
+) -> ReplicaCount:
     """Count the desired and the ready replicas of a service that is not a job.
 
     A replica whose task has completed and will not be restarted does not count as desired. Nor does a global service's
@@ -54,6 +63,7 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
 
     Args:
         down: the ids of the nodes that are down.
+        is_excused: returns whether a slot's newest task is known not to be stuck.
     """
     mode, replicas, running = service.spec.mode, service.desired_replicas, TaskState.RUNNING
     # This repeats the test in `Task.is_endpoint` for speed: in a healthy cluster, this loop is most of the work.
@@ -78,8 +88,25 @@ def count_replicas(service: Service, tasks: Collection[Task], down: Container[st
     return ReplicaCount(
         desired=len(stable) + len(needed) if mode.kind.is_global else max(0, replicas - completed),
         ready=len({task.slot or task.pinned_to for task in serving}),
-        stuck=unhealthy or next(filter(None, (_check_slot(task, others, now) for task in needed)), None),
+        stuck=unhealthy
+        or next(filter(None, (_check_slot(task, others, now) for task in needed if not is_excused(task))), None),
     )
+
+
+def is_in_first_pull(view: StoreView, service: Service, task: Task, now: float) -> bool:
+    """Return whether a replica that has never run is pulling its image, or has only just finished.
+
+    Nothing was up before, so the wait is no outage. A node reports a pull that stalls, which ends the grace at once.
+    """
+    node = view.get(NODES, task.node_id)
+    if node is None or node.is_down or blocking_faults(node.description.program_faults, service.spec.task):
+        return False
+    slot = view.find(TASKS, "slot", task.slot_key)
+    if not task.is_wanted or task.restarts or any(other.ready_since or other.state in _FAILURES for other in slot):
+        return False
+    if task.state > TaskState.PREPARING:
+        return 0 <= now - task.status_at < STARTUP_GRACE_S
+    return now - task.created_at < prepare_grace_s(service, task)
 
 
 def last_failure(tasks: Iterable[Task]) -> Task | None:

@@ -10,8 +10,9 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.error_streaks import PORTS, ServerErrors
 from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
 from swarmpy.manager.alerts.observations import Observations
+from swarmpy.manager.alerts.replicas import is_in_first_pull
 from swarmpy.manager.policy.releases import latest_release, undo_advice
-from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES
+from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.networking.endpoints import AppProtocol
@@ -40,7 +41,7 @@ def server_error_issues(observed: Observations, others: Collection[ClusterIssue]
             if not streaks:
                 yield Undecided(service.id, Condition.SERVER_ERRORS)
             continue
-        if _is_explained(service, others):
+        if _is_explained(observed, service, others):
             yield Undecided(service.id, Condition.SERVER_ERRORS)
         else:
             yield new_issue(Condition.SERVER_ERRORS, service, summary, found, Severity.CRITICAL, since=since)
@@ -62,13 +63,20 @@ def is_partly_broken(watch: ReleaseWatch) -> bool:
     return any(limit.errors < _OUTAGE_RATIO * limit.requests for limit in watch.exceeded)
 
 
-def _is_explained(service: Service, issues: Iterable[ClusterIssue]) -> bool:
-    """Return whether another issue explains the errors: the service is down, or one that its environment names is."""
+def _is_explained(observed: Observations, service: Service, issues: Iterable[ClusterIssue]) -> bool:
+    """Return whether the service, or one that its environment names, is down or has not been up yet."""
     hosts = set(named_hosts(service.spec))
     needed = {service.name, *hosts, *(f"{service.stack}_{host}" for host in hosts if service.stack)}
-    return any(
+    services = (other for name in needed for other in observed.view.find(SERVICES, "name", name))
+    return any(_awaits_first_pull(observed, other) for other in services) or any(
         issue.condition in _OUTAGES and issue.severity == Severity.CRITICAL and issue.name in needed for issue in issues
     )
+
+
+def _awaits_first_pull(observed: Observations, service: Service) -> bool:
+    tasks = observed.view.find(TASKS, "service_id", service.id)
+    is_pulling = any(is_in_first_pull(observed.view, service, task, observed.now) for task in tasks)
+    return is_pulling and not any(task.is_endpoint for task in tasks)
 
 
 def _for_server_errors(view: StoreView, service: Service, failing: Sequence[ServerErrors]) -> IssueAdvice:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from swarmpy.manager.alerts import advice, programs
+from swarmpy.manager.alerts import advice, programs, shortages
 from swarmpy.manager.alerts.backups import restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
 from swarmpy.manager.alerts.findings import CausedByNode, Finding, Undecided, new_issue
@@ -13,7 +13,7 @@ from swarmpy.manager.alerts.jobs import find_job_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.outages import find_awaited_node, only_eligible_nodes, waits_of
-from swarmpy.manager.alerts.replicas import count_replicas, last_failure
+from swarmpy.manager.alerts.replicas import count_replicas, is_in_first_pull, last_failure
 from swarmpy.manager.alerts.sent_directories import files_that_end_failover, lost_failover_advice
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.split_data import for_split_data
@@ -86,7 +86,7 @@ def _check_tasks(observed: Observations, service: Service, waits: Sequence[TaskW
 def _check_replicas(observed: Observations, service: Service, waits: Sequence[TaskWait]) -> Iterator[Finding]:
     view, down, now = observed.view, observed.down, observed.now
     tasks = view.find(TASKS, "service_id", service.id)
-    count = count_replicas(service, tasks, down, now)
+    count = count_replicas(service, tasks, down, now, lambda task: is_in_first_pull(view, service, task, now))
     if count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # missing data has its own issue
         severity = Severity.WARNING if count.ready else Severity.CRITICAL
         summary = f"has {count.ready} of {count.desired} replicas ready"
@@ -94,9 +94,9 @@ def _check_replicas(observed: Observations, service: Service, waits: Sequence[Ta
             summary = "has tasks that keep failing"
         elif not count.ready and count.stuck.task.serves_no_port:
             summary = "serves none of its ports"
-        found, awaited = _explain_stuck(
-            view, service, count.stuck.task, advice.for_slot(service, count.stuck, down), now
-        )
+        disk_fix = shortages.full_disk_fix(observed, count.stuck.crashed or count.stuck.task)
+        found = advice.for_slot(service, count.stuck, down, disk_fix)
+        found, awaited = _explain_stuck(view, service, count.stuck.task, found, now)
         for wait in waits:
             if wait.task.id == count.stuck.task.id and wait.ruling.fate is TaskFate.AWAITS_NETWORK:
                 found = for_network_wait(wait)

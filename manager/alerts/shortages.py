@@ -9,11 +9,14 @@ from typing import Final
 
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
-from swarmpy.manager.store.tables import SERVICES, TASKS
+from swarmpy.manager.alerts.observations import Observations
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import Condition, Severity
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import DISK_RECOVERED, MAX_CONSUMERS, ResourceSample, StatsReport
+from swarmpy.model.states import TaskState
+from swarmpy.model.workload.task import Task
 from swarmpy.util.units import human_bytes
 
 DISK_WARNING: Final = 0.85
@@ -33,6 +36,16 @@ def find_shortages(view: StoreView, node: Node, report: StatsReport | None) -> I
         return
     yield from _check_disk(view, node, report)
     yield from _check_memory(view, node, report)
+
+
+def full_disk_fix(observed: Observations, task: Task) -> str:
+    """Return the fix for a task that a node with a full disk cannot prepare, for no other known reason, if any."""
+    node, report = observed.view.get(NODES, task.node_id), observed.reports.get(task.node_id)
+    if node is None or report is None or report.disk is None or report.disk.fullness <= DISK_CRITICAL:
+        return ""
+    if task.status_reason or not (task.state < TaskState.STARTING or task.state is TaskState.REJECTED):
+        return ""
+    return f"have an admin free disk space on node {node.name}: `swarmpy alert issues` says how"
 
 
 def _check_disk(view: StoreView, node: Node, report: StatsReport) -> Iterator[Finding]:

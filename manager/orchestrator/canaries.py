@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from heapq import nlargest, nsmallest
 
-from swarmpy.manager.orchestrator.judge import judge_symptom, moves_after_exit, prepare_grace_s
+from swarmpy.manager.orchestrator.judge import judge_symptom, moves_after_exit
 from swarmpy.manager.orchestrator.lanes import has_canary
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.policy.baseline import loopback_problem
@@ -18,7 +18,7 @@ from swarmpy.manager.policy.update_policy import format_deadline, progress_deadl
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.failures import all_runs
 from swarmpy.model.workload.restart import is_blamed_for_exit
-from swarmpy.model.workload.rollout_progress import canary_count
+from swarmpy.model.workload.rollout_progress import canary_count, prepare_grace_s
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task

@@ -56,7 +56,13 @@ from swarmpy.model.workload.restart import (
     should_restart,
 )
 from swarmpy.model.workload.retries import describe_given_up, has_given_up, is_retried
-from swarmpy.model.workload.rollout_progress import awaits_hook, is_rolling_out, is_update_open, requested_action
+from swarmpy.model.workload.rollout_progress import (
+    PREPARE_GRACE_S,
+    awaits_hook,
+    is_rolling_out,
+    is_update_open,
+    requested_action,
+)
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
 from swarmpy.model.workload.second_tries import EARLY_S
@@ -71,11 +77,6 @@ STEADY_S: Final = 50.0
 """How long a crash loop, or listening on the wrong port, must last before the version is judged bad. A program may open
 a debug port before its real port."""
 MIN_LOOP_RESTARTS: Final = 2
-PREPARE_GRACE_S: Final = 3600.0
-"""Extra time for a new task that is being prepared and reports no problem.
-
-Images may be large, and the node times out stalled pulls itself.
-"""
 _DEPENDENCY_POLL_INTERVAL_S: Final = 2.0
 _STOPPED_RUNNING: Final = "exited with code 0, but the previous version kept running"
 
@@ -563,12 +564,6 @@ def failure_hint(context: ServiceContext, failed: Task, tasks: Iterable[Task]) -
         return ""
     setting = "`deploy.update_config.order: stop-first`" if service.stack else "`--update-order stop-first`"
     return f"if it cannot run beside its predecessor, set {setting}"
-
-
-def prepare_grace_s(service: Service, task: Task) -> float:
-    """Return the extra time that a new task gets for its preparation. A deadline set by the user allows none."""
-    is_preparing = task.state is TaskState.PREPARING and not task.not_ready_reason
-    return PREPARE_GRACE_S if is_preparing and not service.spec.release.deadline_s else 0.0
 
 
 def _is_finished(service: Service, task: Task) -> bool:

@@ -8,13 +8,14 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from swarmpy.manager.orchestrator.judge import Finding, failure_hint, judge_updated_slot, prepare_grace_s
+from swarmpy.manager.orchestrator.judge import Finding, failure_hint, judge_updated_slot
 from swarmpy.manager.orchestrator.outlook import needs_space
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.retries import is_retried
+from swarmpy.model.workload.rollout_progress import prepare_grace_s
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import Symptom, VerdictState
 from swarmpy.reasons import Reason

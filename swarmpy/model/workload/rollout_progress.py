@@ -7,7 +7,7 @@ from typing import Final
 
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
-from swarmpy.model.states import UpdateState
+from swarmpy.model.states import TaskState, UpdateState
 from swarmpy.model.workload.analysis import AnalysisVerdict
 from swarmpy.model.workload.hook import HookRun, HookState
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
@@ -19,6 +19,12 @@ NEW_SERVICE_MONITOR_S: Final = 10.0
 """How long the tasks of a new service must stay up by default.
 
 A server may open its port and crash seconds later, once it has loaded the application.
+"""
+
+PREPARE_GRACE_S: Final = 3600.0
+"""Extra time for a new task that is being prepared and reports no problem.
+
+Images may be large, and the node times out stalled pulls itself.
 """
 
 STANDBY_S: Final = 30.0
@@ -179,3 +185,9 @@ def describe_rollout(service: Service) -> str:
 def first_monitor_s(spec: ServiceSpec) -> float:
     """Return how long the tasks of a new service must stay up for its deploy to succeed."""
     return NEW_SERVICE_MONITOR_S if spec.update.monitor_s == UpdateConfig().monitor_s else spec.update.monitor_s
+
+
+def prepare_grace_s(service: Service, task: Task) -> float:
+    """Return the extra time that a new task gets for its preparation. A deadline set by the user allows none."""
+    is_preparing = task.state is TaskState.PREPARING and not task.not_ready_reason
+    return PREPARE_GRACE_S if is_preparing and not service.spec.release.deadline_s else 0.0

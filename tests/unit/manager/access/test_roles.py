@@ -13,8 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.access.caller import Principal, acting_as
 from swarmpy.manager.access.guarded_store import GuardedStore
 from swarmpy.manager.access.roles import check_roles
-from swarmpy.manager.alerts.issues import find_issues
-from swarmpy.manager.alerts.observations import DeliveryFailure
+from swarmpy.manager.alerts.observations import DeliveryFailure, Observations
 from swarmpy.manager.api.paging import MAX_SCANNED_ROWS, read_page
 from swarmpy.manager.api.rollbacks import RollbacksApi
 from swarmpy.manager.api.tunnels.task_calls import authorize_task_call
@@ -414,7 +413,7 @@ async def test_issues_are_those_of_the_callers_stacks(api):
 
 async def test_only_admins_see_why_a_receiver_fails(api, monkeypatch):
     errors = {"r": DeliveryFailure("550 who is anna")}
-    monkeypatch.setattr("tests.support.api.find_issues", partial(find_issues, delivery_errors=errors))
+    monkeypatch.setattr("tests.support.api.Observations", partial(Observations, delivery_errors=errors))
     issue = ClusterIssue("key", "warning", "node", "n1", "node1", "node node1 is down")
     await put(api.store, ALERT_RECEIVERS, AlertReceiver("r", "email", ReceiverKind.EMAIL, b""))
     await put(api.store, ALERTS, Alert("a", "r", issue, started_at=api.clock.now() - 60))

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.manager.alerts.clocks import clock_issues, with_client_clock_issue
+from swarmpy.manager.alerts.clocks import with_client_clock_issue
+from swarmpy.manager.alerts.issues import find_issues
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.store.tables import NODES
 from swarmpy.model.cluster.node import ManagerStatus, Node, NodeSpec
@@ -28,7 +29,8 @@ async def view():
     ],
 )
 async def test_the_minority_is_wrong(view, offsets_s, expected):
-    assert [issue.summary for issue in clock_issues(Observations(view, 0.0, clock_offsets=offsets_s))] == expected
+    issues = find_issues(Observations(view, 0.0, clock_offsets=offsets_s)).issues
+    assert [issue.summary for issue in issues if issue.condition == "clock_wrong"] == expected
 
 
 async def test_leader_is_compared_with_the_client_and_reported_once(view):

@@ -138,3 +138,13 @@ async def test_the_outage_of_a_service_that_it_needs_explains_the_errors(site, n
     await site.serve(200, bad=5)
     assert "replicas_missing/other" in {issue.key for issue in site.findings.issues}
     assert (site.issue is None, KEY in site.findings.undecided) == (is_explained, is_explained)
+
+
+@pytest.mark.parametrize(("name", "is_explained"), [("shop_db", True), ("shop_mailer", False)])
+async def test_the_first_pull_of_a_service_that_it_needs_explains_the_errors(site, name, is_explained):
+    now = site.clock.now()
+    await put(site.store, SERVICES, Service("other", ServiceSpec(name)))
+    await put(site.store, TASKS, Task("t2", "other", 1, 1, "n1", state=TaskState.PREPARING, created_at=now))
+    await site.serve(200, bad=5)
+    assert "replicas_missing/other" not in {issue.key for issue in site.findings.issues}
+    assert (site.issue is None, KEY in site.findings.undecided) == (is_explained, is_explained)
