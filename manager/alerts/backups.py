@@ -14,10 +14,10 @@ from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Tabl
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import status_of, written_data
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity
-from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, Omission
 from swarmpy.model.storage.backup_target import Ownership
-from swarmpy.model.storage.engines import database_mounts, is_database_path
+from swarmpy.model.storage.engines import is_database_path
+from swarmpy.model.storage.mount_records import database_mounts, mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.util.units import human_duration
@@ -43,15 +43,15 @@ def backup_issues(observed: Observations) -> Iterator[ClusterIssue]:
 def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
     """Yield an issue for each database in a node's directory or file that no backup policy has covered or excluded."""
     for service in view.all(SERVICES):
-        paths = [mount.source for mount in service.spec.task.container.mounts if mount.type is MountType.BIND]
+        paths = mounts_of(service.spec.task).binds
         has_policy = service.spec.backup is not None
         may_have_data = paths and (has_policy or is_database(service.spec) or any(map(is_database_path, paths)))
         if not may_have_data or service.spec.mode.kind.is_job:
             continue
-        mounts = database_mounts(service.effective_spec) if is_database(service.spec) else []
+        mounts = database_mounts(service.mounts.local) if is_database(service.spec) else []
         for data in written_data(view, service):
             is_database_file = data.claim.is_local_file and is_database_path(data.source)
-            has_database = is_database_file or (data.claim.is_local and data.mount in mounts)
+            has_database = is_database_file or (data.claim.is_local and data.record in mounts)
             if has_policy and data.omission is Omission.UNTIL_DEPLOY and data.claim.is_local:
                 what, fix = "a directory", "once the upgrade is finalized, deploy it again; or exclude the directory"
             elif not has_policy and has_database and not _is_saved(view, data.claim):

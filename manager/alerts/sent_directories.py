@@ -8,7 +8,6 @@ from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.model.storage.sent_directories import SentDirectory
 from swarmpy.model.workload.service import Service
 
@@ -18,8 +17,7 @@ def files_that_end_failover(view: StoreView, service: Service) -> list[SentDirec
     changed = [file for file in service.sent_directories if file.target in file.written.values()]
     if not changed or service.spec.mode.kind.is_job or service.spec.backup is not None:
         return []
-    task = service.effective_spec.task
-    holding = {mount.target for mount in local_mounts(task) if service.waits_for(mount)}
+    task, holding = service.spec.task, {record.target for record in service.holding_mounts()}
     eligible = [node for node in view.all(NODES) if explain_placement_mismatch(task.placement, node) is None]
     if holding != {file.target for file in changed} or len(eligible) < 2 or task.placement.volume_affinity:
         return []

@@ -11,7 +11,7 @@ from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.protection import protection_warnings
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.mounts import backed_up_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
@@ -34,7 +34,7 @@ def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
     if problem := _unknown_target(view, before, spec):
         warnings.append(f"it gets no backups, because {problem}")
     if before is None and spec.backup is None:
-        sources = {mount.source for mount in backed_up_mounts(spec.task)}
+        sources = {record.source for record in mounts_of(spec.task).backed_up}
         for status in visible(view).all(BACKUPS) if sources else ():
             if status.latest and (status.service == spec.name or (status.volume in sources and not status.schedule)):
                 fix = "set --backup-schedule or `x-swarmpy.backup`"

@@ -36,7 +36,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, get_cluster
-from swarmpy.manager.volumes.written_data import remote_volumes, written_data
+from swarmpy.manager.volumes.written_data import written_data
 from swarmpy.model.access.users import Role
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, swarm_status_id
 from swarmpy.model.storage.backup_guard import BackupGuard
@@ -325,8 +325,9 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
             if not is_listed and (left_out or not (data.claim.is_void or is_system_path(name))):
                 row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
                 yield replace(row, id=row_id, volume=name, node=node, left_out=left_out)
-        for name, omission in remote_volumes(service).items() if has_policy else ():
-            yield replace(row, id=f"{name}@", volume=name, left_out=omission.value)
+        elsewhere = {record.source: record.omission for record in service.mounts.written if not record.is_on_disk}
+        for name, omission in elsewhere.items() if has_policy else ():
+            yield replace(row, id=f"{name}@", volume=name, left_out=str(omission))
 
 
 def _with_work(view: StoreView, ref: str, work: BackupWork) -> Iterator[BackupSubject]:

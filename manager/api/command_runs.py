@@ -20,7 +20,8 @@ from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.secret_variables import variable_name
 from swarmpy.model.spec.service_spec import LogDriver, ServiceSpec
-from swarmpy.model.states import MountType, TaskState, VolumeAffinity
+from swarmpy.model.states import TaskState, VolumeAffinity
+from swarmpy.model.storage.mount_records import Origin, mounts_of
 from swarmpy.model.validate.names import MAX_NAME
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service, version_id
@@ -102,7 +103,7 @@ def _data_node(view: StoreView, service: Service, slot: int, tasks: Sequence[Tas
     node_ids = affinity_of(view, replica, version).node_ids
     if (group := volume_group(view, version)) is not None:
         node_ids = group.affinity(replica).node_ids or [claim.node_id for claim in group.data]
-    if not node_ids and any(mount.type is not MountType.TMPFS for mount in version.task.container.mounts):
+    if not node_ids and any(record.origin is not Origin.TMPFS for record in mounts_of(version.task).all):
         node_ids = sorted(task.node_id for task in tasks if task.is_wanted and task.node_id and task.slot in (0, slot))
     if not node_ids:
         return None

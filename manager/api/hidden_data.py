@@ -20,20 +20,14 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by, newest_first
-from swarmpy.model.deploys.replaced_mounts import (
-    Storage,
-    has_disposable_data,
-    keeping_edit,
-    replaced_mounts,
-    storage_by_target,
-)
+from swarmpy.model.deploys.replaced_mounts import Storage, keeping_edit, replaced_mounts, storage_by_target
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
-from swarmpy.model.storage.mounts import is_on_one_node, node_directory
+from swarmpy.model.storage.mount_records import Origin, describe_mount, has_disposable_data
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
-from swarmpy.model.storage.volume_claim import VolumeClaim
+from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
 from swarmpy.model.workload.service import Service
 
 _IMAGE_VOLUME_SUFFIX: Final = re.compile(r"(-[A-Za-z0-9]*-[0-9a-f]{8})(-\d+)?")
@@ -63,7 +57,7 @@ def _replaced_data(
             consent = f"run `swarmpy service rm {spec.name}` first"
             if new.mount is not None and new.is_from_project:
                 consent += ", and mount a new named volume"
-            elif new.mount is not None and node_directory(new.mount):
+            elif new.mount is not None and describe_mount(new.mount).path:
                 consent += "; to move it, stop the service and copy the files first"
             yield Problem(
                 new.field,
@@ -90,10 +84,11 @@ def _describe_if_empty(
     """Describe the storage that replaces `old`. Return an empty string if it may have the data."""
     if new is None:
         return "the project's files"
-    if directory := node_directory(new):
-        is_empty = directory in empty_directories and directory != node_directory(old)
+    record = describe_mount(new)
+    if directory := record.path:
+        is_empty = directory in empty_directories and directory != describe_mount(old).path
         return f"the empty directory {directory}" if is_empty else ""
-    if new.type is not MountType.VOLUME:
+    if record.origin is Origin.TMPFS:
         return "an empty tmpfs"
     path = new.labels.get(PROJECT_PATH_LABEL)
     if path and (new.source == old.source or "subpath" in new.options):
@@ -108,16 +103,16 @@ def _describe_if_empty(
 
 def _data_location(view: StoreView, service: Service, mount: Mount) -> str:
     """Return where the data of a deployed mount is; empty if it has none."""
-    is_directory = mount.type is MountType.BIND
-    if is_directory and is_scratch(mount.source):
+    record = describe_mount(mount)
+    if record.origin is Origin.NODE and is_scratch(record.source):
         return ""
-    if not service.spec.mode.kind.is_global and (is_directory or is_on_one_node(mount)):
+    if not service.spec.mode.kind.is_global and not record.is_remote:
         claims = _claims(view, service.effective_spec, mount)
         return next((claim.location for claim in claims if not claim.is_released), "")
     # Global services and volumes on file servers have no claims. Only tasks that never started rule out data.
     tasks = view.find(TASKS, "service_id", service.id)
     has_run = not tasks or any(task.state is TaskState.RUNNING or task.exit_code is not None for task in tasks)
-    return f"{'directory' if is_directory else 'volume'} {mount.source}" if has_run else ""
+    return source_label(mount.source) if has_run else ""
 
 
 def _claims(view: StoreView, spec: ServiceSpec, mount: Mount) -> list[VolumeClaim]:
@@ -127,7 +122,7 @@ def _claims(view: StoreView, spec: ServiceSpec, mount: Mount) -> list[VolumeClai
     implied = {other.source for other in with_known_volumes(view, only).task.container.mounts} - {mount.source}
     own = [data.claim for data in replica_data(view, only) if data.claim.source not in implied]
     # A renamed service has no claims until it runs. Another stack's directory of that name may be on another node.
-    prefix = "" if mount.type is MountType.VOLUME else f"{spec.labels.get(STACK_LABEL)}_".casefold()
+    prefix = "" if describe_mount(mount).volume else f"{spec.labels.get(STACK_LABEL)}_".casefold()
     stored = claims_by(view, "volume", mount.source)
     return own + newest_first(claim for claim in stored if claim.has_data and claim.service.startswith(prefix))
 

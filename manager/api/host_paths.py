@@ -23,11 +23,11 @@ from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
-    bind_sources,
     gathering_mounts,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.parsing.mounts import written_directories
 
 _NODES_AT_ONCE: Final = 32
@@ -60,7 +60,7 @@ class PathLocator:
         before = next((service.spec for service in view.find(SERVICES, "name", spec.name)), None)
         written = set(written_directories(spec.task))
         new = written.difference(written_directories(before.task)) if before is not None else set()
-        if before is not None and not new and bind_sources(before.task) == bind_sources(spec.task):
+        if before is not None and not new and mounts_of(before.task).binds == mounts_of(spec.task).binds:
             kept = {
                 key: before.labels[key]
                 for key in _LABELS

@@ -28,8 +28,7 @@ from swarmpy.model.placement.shared_volumes import (
     split_volumes,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.states import MountType
-from swarmpy.model.storage.engines import database_mounts
+from swarmpy.model.storage.mount_records import database_mounts, mounts_of
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import is_database
@@ -130,6 +129,6 @@ def _database_volume(old: ServiceSpec, new: ServiceSpec) -> str:
         return ""
     if not (is_database(old) and is_database(new) and renames.has_same_image(old, new)):
         return ""
-    data = [mount for mount in database_mounts(old) if mount.type is MountType.VOLUME]
+    data = [record.mount for record in database_mounts(mounts_of(old.task).local) if record.volume]
     shared = (mount for mount in renames.contested_mounts(old, new) if mount in data)
     return next((mount.source for mount in shared if renames.is_taken_over(mount, old, new, is_same_file=False)), "")

@@ -44,7 +44,6 @@ from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
@@ -276,7 +275,7 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
     if service is None:
         return "the deploy removed it; deploy the earlier Compose file to create it again"
     if record.change is DeployChange.CREATED:
-        if writable_mounts(service.effective_spec.task) or service.spec.routes:  # it may have replaced another service
+        if service.mounts.written or service.spec.routes:  # it may have replaced another service
             return "the deploy created it, and a rollback removes nothing"
         return f"the deploy created it; remove it with `swarmpy service rm {record.name}`"
     if record.before is None:

@@ -11,8 +11,8 @@ from swarmpy.model.networking.endpoints import TargetPort
 from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY
 from swarmpy.model.spec.service_spec import ServiceSpec, cluster_network_ids
-from swarmpy.model.states import MountType, UpdateOrder
-from swarmpy.model.storage.mounts import local_mounts, writable_mounts
+from swarmpy.model.states import UpdateOrder
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 
 
@@ -120,10 +120,10 @@ def _traffic_warnings(service: Service, spec: ServiceSpec) -> Iterator[str]:
 
 def _volume_warnings(spec: ServiceSpec) -> Iterator[str]:
     is_single = spec.mode.replicas <= 1 and not spec.mode.kind.is_global
-    volumes = [mount.source for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME]
+    volumes = [record.volume for record in mounts_of(spec.task).local if record.volume]
     if spec.release.before_update is not None and volumes and not is_single and not gathering_mounts(spec):
         yield f"the before-update command runs on one node, so it sees only that node's copy of volume {volumes[0]}"
-    shared = writable_mounts(spec.task)
+    shared = mounts_of(spec.task).written
     if spec.release.has_canary and shared and is_single and spec.update.order is UpdateOrder.STOP_FIRST:
         yield (
             f"a canary and the old task will write to volume {shared[0].source} at the same time: remove the canary "

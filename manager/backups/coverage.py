@@ -15,7 +15,6 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
 from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
-from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.storage.backup import (
     MAX_UNNAMED_BYTES,
     BackupSource,
@@ -25,8 +24,7 @@ from swarmpy.model.storage.backup import (
 )
 from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, names_mount
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership
-from swarmpy.model.storage.image_volumes import is_image_volume, is_sent_volume
-from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.mount_records import MountRecord, Origin
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.service import Service
@@ -188,32 +186,32 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
     assert policy is not None
     target = find_target(view, policy.target)
     spec, seen = service.effective_spec, set[tuple[str, str]]()
-    dumped = {mount.source for mount in dumped_mounts(spec)} if policy.mode is BackupMode.DUMP else set()
+    dumped = {record.source for record in dumped_mounts(spec)} if policy.mode is BackupMode.DUMP else set()
     for data in written_data(view, service):
-        claim, mount = data.claim, data.mount
+        claim, record = data.claim, data.record
         # The volumes that an image declares hold the database that the dump stands for.
-        is_in_dump = policy.mode is BackupMode.DUMP and is_image_volume(mount) and not is_sent_volume(mount)
+        is_in_dump = policy.mode is BackupMode.DUMP and record.origin is Origin.IMAGE
         if data.omission or is_in_dump or (data.name, claim.node_id) in seen:
             continue
         seen.add((data.name, claim.node_id))
-        is_dumped = mount.source in dumped
+        is_dumped = record.source in dumped
         yield BackupSubject(
             data.name,
             policy,
             target,
             service,
             claim,
-            _problem(view, policy, target, data) or (_dump_problem(service, dumped, mount) if is_dumped else ""),
-            {key: value for key, value in mount.labels.items() if "{{" not in value},
+            _problem(view, policy, target, data) or (_dump_problem(service, dumped, record) if is_dumped else ""),
+            {key: value for key, value in record.mount.labels.items() if "{{" not in value},
             name=data.name,
             source=data.source,
             exclude=data.exclude,
             is_dumped=is_dumped,
-            is_included=any(names_mount(entry, spec, mount) for entry in policy.include),
+            is_included=any(names_mount(entry, spec, record) for entry in policy.include),
         )
 
 
-def _dump_problem(service: Service, sources: Collection[str], dumped: Mount) -> str:
+def _dump_problem(service: Service, sources: Collection[str], dumped: MountRecord) -> str:
     """Return why a dump could not be restored, or an empty string if it could.
 
     A dump is loaded into the named volume, so it cannot restore a volume that is mounted inside that one
@@ -221,11 +219,10 @@ def _dump_problem(service: Service, sources: Collection[str], dumped: Mount) -> 
     """
     if len(sources) > 1:
         return f"a dump stands for one of {', '.join(sorted(sources))}: exclude the others, or use the mode pause"
-    below = f"{normalize_path(dumped.target)}/"
-    for mount in filter(is_image_volume, service.effective_spec.task.container.mounts):
-        if mount.target.startswith(below) and not is_sent_volume(mount):
+    for inner in service.mounts.all:
+        if inner.origin is Origin.IMAGE and inner.target.startswith(f"{dumped.target}/"):
             return (
-                f"a dump could not be restored, because {mount.target} is the volume {mount.source}: mount that there "
+                f"a dump could not be restored, because {inner.target} is the volume {inner.source}: mount that there "
                 f"by name instead of {dumped.source}, or use the mode pause"
             )
     return ""

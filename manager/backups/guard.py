@@ -43,6 +43,7 @@ from swarmpy.model.storage.backup import BackupPoint, BackupStatus, Omission
 from swarmpy.model.storage.backup_guard import BackupGuard, BackupHold
 from swarmpy.model.storage.backup_order import age_s
 from swarmpy.model.storage.backup_scope import excluded_patterns
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.util.clock import Clock
 
@@ -77,11 +78,11 @@ def _before_first_task(view: StoreView, status: BackupStatus, changes: Iterable[
         if change.after is None or (change.before and change.before.spec.backup == change.after.spec.backup):
             continue
         spec = change.after.effective_spec
-        mounts = [mount for mount in spec.task.container.mounts if mount.source == _source(status)]
+        mounts = [record for record in mounts_of(spec.task).all if record.source == _source(status)]
         if mounts or spec.name == status.service:
             if (policy := spec.backup) is None:
                 return replace(status, guard=replace(status.guard, is_off=True))
-            exclude = tuple(pattern for mount in mounts for pattern in excluded_patterns(policy.exclude, spec, mount))
+            exclude = tuple(pattern for record in mounts for pattern in excluded_patterns(policy.exclude, spec, record))
             return replace(status, guard=_accepted(status.guard, _recorded(view, policy, exclude)))
     return status
 

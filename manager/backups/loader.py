@@ -32,7 +32,7 @@ from swarmpy.model.spec.service_spec import (
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import RestoredBackup
 from swarmpy.model.storage.backup_scope import dumped_mounts
-from swarmpy.model.storage.mounts import backed_up_mounts, node_directory
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import loader_name
 from swarmpy.model.workload.service import Service, version_id
@@ -55,18 +55,19 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
     """Return the spec of the task that loads a dump. It has no network, and can write only to the staging volume."""
     (volume,), dumped = transfer.volumes, dumped_mounts(spec)
 
-    def isolated(mount: Mount) -> Mount:
-        if mount in dumped:
-            plain = Mount(type=MountType.VOLUME, target=mount.target) if node_directory(mount) else mount
+    def isolated(record: MountRecord) -> Mount:
+        if record in dumped:
+            plain = Mount(type=MountType.VOLUME, target=record.mount.target) if record.path else record.mount
             return replace(plain, source=transfer.staging_name(volume))
-        return replace(mount, read_only=True) if mount.source and mount.type is not MountType.TMPFS else mount
+        return replace(record.mount, read_only=True) if record.source else record.mount
 
     container = spec.task.container
     container = replace(container, hostname=container.hostname or transfer.backups[0].point.hostname)
     check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
+    mounts = tuple(map(isolated, mounts_of(spec.task).all))
     task = replace(
         spec.task,
-        container=replace(container, mounts=tuple(map(isolated, container.mounts)), healthcheck=check, readiness=None),
+        container=replace(container, mounts=mounts, healthcheck=check, readiness=None),
         reservations=NO_RESOURCES,  # the service's own task may still hold the reserved resources
         restart=RestartPolicy(condition=RestartCondition.NONE),
         placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),
@@ -143,5 +144,5 @@ def writers(view: StoreView, volume: str) -> list[Service]:
         service
         for service in view.all(SERVICES)
         if service.name.casefold() in names
-        or any(mount.source == volume for mount in backed_up_mounts(service.effective_spec.task))
+        or any(record.is_plain_volume and record.volume == volume for record in service.mounts.written)
     ]

@@ -43,7 +43,6 @@ from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupWork, RestoredBackup
 from swarmpy.model.storage.engines import find_engine
-from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
@@ -62,7 +61,7 @@ def next_step(state: DeployState) -> Step | None:
     services = stack_services(state.view, state.deploy.stack)
     point = RestorePoint(state.deploy.number, tuple(updated), tuple(_saved(state, service) for service in services))
     users, specs = DataUsers(state.view, point.services), [state.desired(name).spec for name in updated]
-    with_data = (service for service in services if writable_mounts(service.effective_spec.task))
+    with_data = (service for service in services if service.mounts.written)
     owners = [service for service in with_data if any(users.may_use(spec, service) for spec in specs)]
     if not owners and retried is None:
         return None
@@ -230,9 +229,9 @@ def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[Re
     saved, seen = {backup.volume for backup in backups}, set[str]()
     for service in owners:
         in_use = data_in_use(state.view, service)
-        for mount in writable_mounts(service.effective_spec.task):
-            sources = [claim.source for claim, used in in_use.items() if used.source == mount.source]
-            names = dict.fromkeys(sources or [mount.source])  # replicas may share a volume
+        for record in service.mounts.written:
+            sources = [claim.source for claim, used in in_use.items() if used.source == record.source]
+            names = dict.fromkeys(sources or [record.source])  # replicas may share a volume
             yield from (name for name in names if name not in saved and name not in seen)
             seen.update(names)
 

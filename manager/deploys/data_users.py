@@ -13,7 +13,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.network import NONE
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.engines import runs_only_server
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.restore_point import SavedService
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
@@ -32,8 +32,8 @@ class DataUsers:
 
     def may_use(self, user: ServiceSpec, owner: Service) -> bool:
         """Return whether the tasks of a spec may change the data of a service, in its files or through its server."""
-        sources = {mount.source for mount in writable_mounts(owner.effective_spec.task)}
-        if user.name == owner.name or any(mount.source in sources for mount in writable_mounts(user.task)):
+        sources = {record.source for record in owner.mounts.written}
+        if user.name == owner.name or any(record.source in sources for record in mounts_of(user.task).written):
             return True
         if owner.name in self.dependencies(user.name):
             return True

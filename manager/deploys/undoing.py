@@ -35,7 +35,6 @@ from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, enum_name
-from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.service import Service
@@ -137,11 +136,9 @@ def reason_to_stay(state: DeployState, service: Service) -> str:
         return "" if action is FailureAction.ROLLBACK else f"its failure action is {enum_name(action)}"
     if before is None or not has_new_image_for_data(before, spec) or not _has_started(state, service):
         return ""
-    if writable_mounts(service.effective_spec.task):
+    if service.mounts.written:
         return "its new image has started on its data, and may have migrated it"
-    owners = (
-        dependency for dependency in state.dependencies(service.name) if writable_mounts(dependency.effective_spec.task)
-    )
+    owners = (dependency for dependency in state.dependencies(service.name) if dependency.mounts.written)
     if service.name not in state.run.failed and (owner := next(owners, None)) is not None:
         return f"its new image has started on the data of {owner.name}, and may have migrated it"
     return ""

@@ -32,8 +32,7 @@ from swarmpy.model.networking.endpoints import (
 )
 from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.placement.shared_volumes import gathering_mounts
-from swarmpy.model.states import EndpointMode, MountType, TaskState
-from swarmpy.model.storage.mounts import is_per_task
+from swarmpy.model.states import EndpointMode, TaskState
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.hostnames import first_hostname, task_hostname
 from swarmpy.model.workload.network_rows import to_network_row
@@ -82,15 +81,9 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
 
 def _volume_patterns(service: Service) -> tuple[str, ...]:
     """Return the volumes that a prune must skip, because the service needs them even while it has no container."""
-    all_mounts = service.effective_spec.task.container.mounts
-    mounts = (mount for mount in all_mounts if mount.type is MountType.VOLUME and mount.source)
-    common = gathering_mounts(service.effective_spec)
-    needed = (
-        mount
-        for mount in mounts
-        if service.scales_to_zero or mount.source in common or (service.waits_for(mount) and not is_per_task(mount))
-    )
-    return tuple(_placeholders_as_wildcard(mount.source) for mount in needed)
+    held = {record.source for record in service.holding_mounts()}.union(gathering_mounts(service.effective_spec))
+    needed = (volume for volume in service.mounts.volumes if service.scales_to_zero or volume in held)
+    return tuple(map(_placeholders_as_wildcard, needed))
 
 
 def _placeholders_as_wildcard(name: str) -> str:

@@ -11,8 +11,7 @@ from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import is_free
 from swarmpy.model.cluster.constraints import get_node_value, spread_key
 from swarmpy.model.placement.desired_slots import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
-from swarmpy.model.states import ModeKind, MountType, RunState, TaskState
-from swarmpy.model.storage.mounts import is_per_slot, local_mounts
+from swarmpy.model.states import ModeKind, RunState, TaskState
 from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.slot_id import SlotId
@@ -60,10 +59,10 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
     excess = len(used) - context.service.desired_replicas
     if excess <= 0:
         return []
-    volumes = [mount for mount in local_mounts(context.service.effective_spec.task) if mount.type is MountType.VOLUME]
+    volumes = [record for record in context.service.mounts.local if record.volume]
     is_single = context.service.desired_replicas == 1
     has_directory = is_single and any(map(context.data.is_held_by_directory, slots[used[0]]))
-    if has_directory or any(is_per_slot(mount) or context.service.waits_for(mount) for mount in volumes):
+    if has_directory or any(record.is_slot_volume or record.holds(spec) for record in volumes):
         return list(reversed(used[-excess:]))
     labels = [key for key in map(spread_key, spec.task.placement.preferences) if key]
     staying: dict[SlotId, tuple[str, ...]] = {}

@@ -16,9 +16,9 @@ from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.networking.network import HOST
 from swarmpy.model.placement.required_capabilities import needed_permissions
-from swarmpy.model.spec.service_spec import Mount, TaskSpec
-from swarmpy.model.states import MountType, Runtime
-from swarmpy.model.storage.mounts import is_on_one_node
+from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.model.states import Runtime
+from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
 from swarmpy.model.workload.task import Task
 
 END_COMMAND: Final = "swarmpy swarm update --end-drill"
@@ -55,12 +55,10 @@ def _way_out(view: StoreView, spec: TaskSpec) -> str:
             return "a task on the host's network"
         if (network := view.get(NETWORKS, joined.target)) is not None and network.spec.is_lan:
             return "a task on a macvlan network"
-    return next((f"the mount at {mount.target}" for mount in spec.container.mounts if _leads_outside(mount)), "")
+    return next((f"the mount at {record.target}" for record in mounts_of(spec).all if _leads_outside(record)), "")
 
 
-def _leads_outside(mount: Mount) -> bool:
+def _leads_outside(record: MountRecord) -> bool:
     """Return whether a mount is a socket of the node, or storage that the original swarm may be using."""
-    if mount.type is MountType.BIND:
-        return mount.source.endswith(".sock")
-    is_written = mount.type is MountType.VOLUME and not mount.read_only
-    return is_written and not is_on_one_node(replace(mount, source=mount.source or "anonymous"))
+    is_socket = record.origin is Origin.NODE and record.source.endswith(".sock")
+    return is_socket or (record.is_remote and not record.mount.read_only)

@@ -17,7 +17,8 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import RestartCondition, Runtime
 from swarmpy.model.storage.engines import server_engine
-from swarmpy.model.storage.mounts import is_single_replica, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.workload.health_policy import HealthPolicy
 from swarmpy.model.workload.members import has_members
 from swarmpy.model.workload.service import Service
@@ -36,7 +37,7 @@ def health_policy(view: StoreView, service: Service, task: Task) -> HealthPolicy
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or not _may_have_check(version.task):
         return None
-    has_data, is_single = bool(writable_mounts(version.task)), is_single_replica(spec)
+    has_data, is_single = bool(mounts_of(version.task).written), is_single_replica(spec)
     is_database = has_data and server_engine(spec) is not None
     is_judged = task.spec_version == service.spec_version and is_being_judged(service)
     may_recover = (is_database and _follows_unclean_stop(view, task)) if is_judged else has_data

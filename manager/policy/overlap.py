@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from swarmpy.manager.policy.update_policy import IN_PROGRESS, active_policy
 from swarmpy.model.states import UpdateOrder
-from swarmpy.model.storage.mounts import is_single_replica, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 
@@ -19,7 +20,7 @@ def is_exclusive(service: Service, version: ServiceVersion | None) -> bool:
     config = active_policy(service) if service.update_status.state in IN_PROGRESS else service.update_policy
     if config.order is not UpdateOrder.STOP_FIRST:
         return False
-    return bool(writable_mounts(service.spec.task if version is None else version.task))
+    return bool(mounts_of(service.spec.task if version is None else version.task).written)
 
 
 def must_not_overlap(service: Service, version: ServiceVersion | None, task: Task) -> bool:

@@ -33,7 +33,7 @@ from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS, split_header
 from swarmpy.model.reports.urls import NON_HTTP_PORTS, is_web_port
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.smoke_test import is_server_error, is_working
 from swarmpy.model.workload.task import Task
@@ -154,7 +154,7 @@ def first_request(spec: ServiceSpec) -> SmokeTest | None:
     ports = [port for port in spec.endpoint.ports if port.transport is Transport.TCP]
     ingress = [port for port in ports if port.publish and port.mode is PublishMode.INGRESS]
     tests += (SmokeTest(port.target, is_http=True) for port in ingress if is_web_port(port))
-    if not writable_mounts(spec.task):
+    if not mounts_of(spec.task).written:
         tests += (SmokeTest(port.target) for port in ingress if port.target not in NON_HTTP_PORTS)
     # Also try unpublished web ports, which may be behind the user's own proxy.
     tests += (SmokeTest(port.target) for port in ports if is_web_port(port))

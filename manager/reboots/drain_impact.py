@@ -18,7 +18,7 @@ from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.cluster.node import DrainImpact, Node
 from swarmpy.model.placement.colocation import available_nodes
 from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
-from swarmpy.model.storage.mounts import local_mounts, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.members import has_members
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
@@ -84,12 +84,12 @@ def describe_interruption(view: StoreView, node: Node, service: Service, tasks: 
     others = (task for task in view.find(TASKS, "service_id", service.id) if task.node_id != node.id)
     effect = f"lack {len(tasks)} of its replicas" if any(task.is_endpoint for task in others) else "be down"
     if verb and any(stays_with_its_data(view, task) for task in tasks):
-        source = next((f" ({mount.source})" for mount in local_mounts(spec.task) if "{{" not in mount.source), "")
+        source = next((f" ({record.source})" for record in mounts_of(spec.task).local if "{{" not in record.source), "")
         if not source and any(stays_with_files(view, task) for task in tasks):
             source = " (in its container; the volume affinity `none` lets it move)"
         return f"{name} will {effect} while node {node.name} {verb}, because its data{source} is there"
     if verb and has_no_other_node(view, service, node):
         return f"{name} will {effect} while node {node.name} {verb}, because no other node can take it"
-    if not writable_mounts(spec.task) or spec.update.order is not UpdateOrder.STOP_FIRST:
+    if not mounts_of(spec.task).written or spec.update.order is not UpdateOrder.STOP_FIRST:
         return ""
     return f"{name} will {effect} while it moves off node {node.name}, because it must stop first to release its volume"

@@ -21,14 +21,9 @@ from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.manager.volumes.written_data import status_of
-from swarmpy.model.placement.shared_volumes import (
-    GROUP_LABEL,
-    MAX_START_NODES,
-    START_NODES_LABEL,
-    listed_in,
-    shareable_mounts,
-)
-from swarmpy.model.states import KeptFiles, MountType, TaskState
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, MAX_START_NODES, START_NODES_LABEL, listed_in
+from swarmpy.model.states import KeptFiles, TaskState
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.storage.written_files import MAX_FAILED_STARTS
@@ -150,7 +145,7 @@ def nodes_with_unclaimed_data(
     service = view.get(SERVICES, version.service_id)
     if service is None or not (is_single_replica(service.spec) or gathered_mounts(view, service.effective_spec)):
         return set()
-    unclaimed = (name for name in shareable_mounts(version.task) if not claims_by(view, "volume", name))
+    unclaimed = (name for name in mounts_of(version.task).shareable_with() if not claims_by(view, "volume", name))
     counts = Counter(node_id for name in unclaimed for node_id in nodes_with_volume(name))
     return {node_id for node_id, count in counts.items() if count == max(counts.values())}
 
@@ -164,7 +159,7 @@ def start_nodes(view: StoreView, version: ServiceVersion) -> frozenset[str]:
     service = view.get(SERVICES, version.service_id)
     if service is None or service.spec.mode.kind.is_global or GROUP_LABEL in service.spec.labels:
         return frozenset()
-    has_binds = any(mount.type is MountType.BIND for mount in version.task.container.mounts)
+    has_binds = mounts_of(version.task).binds
     return listed_in(service.spec, START_NODES_LABEL) if has_binds or is_single_replica(service.spec) else frozenset()
 
 

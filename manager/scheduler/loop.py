@@ -64,7 +64,7 @@ from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import TaskState, UpdateOrder
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.restart import exited_on_its_own
 from swarmpy.model.workload.rollout_progress import rollout_stage
 from swarmpy.model.workload.run_once import runs_once
@@ -309,7 +309,7 @@ class Scheduler:
                 self._groups.pop(version_id, None)
                 return False
             sharers = volume_group(self._store.view(), requirements.version)
-            if batch[0].pinned_to or writable_mounts(requirements.version.task) or sharers is not None:
+            if batch[0].pinned_to or mounts_of(requirements.version.task).written or sharers is not None:
                 # These tasks can each wait for a different reason. Take them all, or a batch of waiting tasks would
                 # keep the later tasks from being tried.
                 batch = self._waiting_tasks(version_id)
@@ -386,7 +386,7 @@ class Scheduler:
         A task goes to the node with its own data if possible, or else next to the services that share its volumes.
         Other tasks are placed by the service's strategy.
         """
-        is_exclusive = not requirements.is_start_first and writable_mounts(requirements.version.task)
+        is_exclusive = not requirements.is_start_first and mounts_of(requirements.version.task).written
         if is_exclusive and predecessor_is_stopping(self._node_set, requirements):
             message = f"waits for the tasks of the removed service {requirements.version.name} to stop"
             reason = PendingReason(message, (Reason.WAITING_FOR_VOLUME,))

@@ -16,16 +16,9 @@ from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import volume_group
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.spec.service_spec import TaskSpec
-from swarmpy.model.states import (
-    ModeKind,
-    MountType,
-    PlacementStrategy,
-    TaskState,
-    VolumeAffinity,
-    enum_name,
-)
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.states import ModeKind, PlacementStrategy, TaskState, enum_name
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Move, Service
 from swarmpy.model.workload.task import Task
 
@@ -52,8 +45,8 @@ def plan_rebalance(
     if kind is not ModeKind.REPLICATED:
         where = "has its tasks pinned to their nodes" if kind.is_global else "has tasks that run to completion"
         return RebalancePlan(note=f"a {enum_name(kind)} service {where}")
-    kept = describe_local_data(service.spec.task)
-    if kept and service.spec.task.placement.volume_affinity is not VolumeAffinity.NONE:
+    if followed := mounts_of(service.spec.task).followed:
+        kept = f"the {source_label(followed[0].source)}"
         return RebalancePlan(note=f"its tasks stay with their data, because each node has its own copy of {kept}")
     if (group := volume_group(view, requirements.version)) is not None:
         return RebalancePlan(note=f"its tasks stay with the services that share the {group.label}")
@@ -141,10 +134,3 @@ def _movable_tasks(tasks: Iterable[Task], nodes: Mapping[str, NodeInfo]) -> dict
 def _can_move_from(node: Node) -> bool:
     """Return whether tasks can be moved off a node: it is ready, not outdated, and not already being drained."""
     return node.is_ready and not node.is_drained and not node.description.is_outdated
-
-
-def describe_local_data(task: TaskSpec) -> str:
-    """Return the first local volume or directory that a task writes to, such as "the volume db"; empty if none."""
-    for mount in local_mounts(task):
-        return f"the {'directory' if mount.type is MountType.BIND else 'volume'} {mount.source}"
-    return ""

@@ -20,16 +20,12 @@ from swarmpy.manager.volumes.companions import party, tasks_on
 from swarmpy.manager.volumes.data_moves import placement_obstacle
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.location import claims_by, is_orphaned
-from swarmpy.manager.volumes.users import (
-    VolumeUser,
-    claims_on,
-    data_nodes,
-    mounted_volumes,
-)
+from swarmpy.manager.volumes.users import VolumeUser, claims_on, data_nodes, mounted_volumes
 from swarmpy.model.cluster.node import Node, is_reachable
-from swarmpy.model.placement.shared_volumes import covers, shareable_mounts
+from swarmpy.model.placement.shared_volumes import covers
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, RestartCondition, enum_name
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10
@@ -171,8 +167,10 @@ def _user_problems(view: StoreView, transfer: VolumeTransfer, node: Node, user: 
             problem = ": choose that node" if is_stray else ", which cannot be moved: put that data in a volume"
             yield f"{user.name} also has data in {claim.location}{problem}"
     is_reader = all(claim.is_directory for claim in affinity.claims) and volume_group(view, version) is None
-    for volume, mount in sorted(shareable_mounts(version.task).items()) if is_reader and not is_stray else ():
-        if mount.read_only and volume not in transfer.volumes:
+    for volume, record in (
+        sorted(mounts_of(version.task).shareable_with().items()) if is_reader and not is_stray else ()
+    ):
+        if not record.is_written and volume not in transfer.volumes:
             yield (
                 f"{user.name} also reads {volume}, which no replica has written to on that node: move that volume, "
                 "with --from, or stop the service first"

@@ -34,17 +34,9 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import has_one_slot, is_node_data, locate, mounts_by_source, newest_first
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import is_shutting_down
-from swarmpy.model.placement.shared_volumes import holds_data
-from swarmpy.model.spec.service_spec import Mount
-from swarmpy.model.states import TaskState, VolumeAffinity
-from swarmpy.model.storage.image_volumes import is_replica_volume
-from swarmpy.model.storage.mounts import (
-    is_kept_by_default,
-    is_per_slot,
-    local_mounts,
-    normalize_source,
-    requires_its_node,
-)
+from swarmpy.model.states import TaskState
+from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
+from swarmpy.model.storage.mounts import normalize_source
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.hook import is_hook_job, owner_name
 from swarmpy.model.workload.service import ServiceVersion
@@ -104,7 +96,7 @@ class VolumeNodeAffinity:
 
 def has_affinity(version: ServiceVersion) -> bool:
     """Return whether tasks of this service version are scheduled on the node that holds their volume data."""
-    return version.task.placement.volume_affinity is not VolumeAffinity.NONE and bool(local_mounts(version.task))
+    return bool(mounts_of(version.task).followed)
 
 
 def affinity_of(
@@ -132,13 +124,10 @@ def affinity_of(
     setting = version.task.placement.volume_affinity
     service = view.get(SERVICES, task.service_id)
     is_single = service is not None and has_one_slot(service)
-    has_backups = service is not None and service.spec.backup is not None
     spec = service.spec if service is not None else None
 
     def binds(claim: VolumeClaim) -> bool:
-        is_required = requires_its_node(version.task, mounts[claim], has_backups=has_backups)
-        directories = (normalize_source(mounts[claim].source),) if is_node_data(view, claim) else ()
-        is_required |= spec is not None and not setting and is_kept_by_default(spec, mounts[claim], directories)
+        is_required = mounts[claim].holds(spec, (mounts[claim].source,) if is_node_data(view, claim) else ())
         is_rebooted = not ignores_reboots and is_rebooting(view.get(NODES, claim.node_id))
         is_awaited = not claim.is_missing and (is_rebooted or would_flip(claim))
         is_tied = is_required or claim.is_pinned or is_awaited
@@ -150,15 +139,15 @@ def affinity_of(
         The slot must then wait. Otherwise outages would move it back and forth between copies that keep diverging.
         """
         has_moved = any(other.is_left_behind and other.source == claim.source for other in claims if other != claim)
-        return has_moved and (is_single or is_per_slot(mounts[claim])) and _is_away(view.get(NODES, claim.node_id))
+        return has_moved and (is_single or mounts[claim].is_slot_volume) and _is_away(view.get(NODES, claim.node_id))
 
     def is_reported(claim: VolumeClaim) -> bool:
         if claim.is_directory and not setting and not is_node_data(view, claim):
             return False  # the path may well be on a shared file system
-        if not (setting or is_single) and is_replica_volume(mounts[claim]) and not holds_data(mounts[claim]):
+        if not (setting or is_single) and mounts[claim].origin is Origin.IMAGE and mounts[claim].is_disposable:
             return False  # the logs or caches of one of several replicas, for which the user has asked for no volume
         # Replicas that share a volume's name also share its contents, so only their latest move is of interest.
-        return claim in latest or is_single or is_per_slot(mounts[claim])
+        return claim in latest or is_single or mounts[claim].is_slot_volume
 
     return VolumeNodeAffinity(claims, tuple(filter(binds, claims)), tuple(filter(is_reported, claims)))
 
@@ -180,7 +169,7 @@ def _is_away(node: Node | None) -> bool:
 
 def _mounted_copies(
     view: StoreView, task: Task, version: ServiceVersion, as_of: float
-) -> Iterator[tuple[VolumeClaim, Mount]]:
+) -> Iterator[tuple[VolumeClaim, MountRecord]]:
     """Yield a (claim, mount) pair for each copy of data that the task would mount if it ran on the copy's node."""
     service = owner_name(version.name).casefold()
     slot = _first_slot(view, service) if is_hook_job(version.name) else task.slot
@@ -192,8 +181,8 @@ def _mounted_copies(
             continue
         for claim in location.copies:
             node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
-            if mount := mounts_by_source(version, task, node).get(source):
-                yield claim, mount
+            if (record := mounts_by_source(version, task, node).get(source)) and record.exemption is None:
+                yield claim, record
 
 
 def _first_slot(view: StoreView, service: str) -> int:

@@ -28,7 +28,6 @@ from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import ModeKind, RestartCondition, VolumeAffinity
-from swarmpy.model.storage.mounts import is_on_one_node
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -148,7 +147,7 @@ def _replicas(view: StoreView, node_id: str, named: Collection[str]) -> list[Rep
     for user in users:
         found.setdefault(user.slot, set()).update(mounted[user.task.id])
     for claim in claims:
-        if not claim.is_released and (mount := claimed_mount(view, claim)) and is_on_one_node(mount):
+        if not claim.is_released and (record := claimed_mount(view, claim)) and record.is_node_volume:
             found.setdefault(claim.owner, set()).add(claim.source)
     return [
         Replica(service, slot, _needed_volumes(view, service, volumes) & with_data)

@@ -12,34 +12,18 @@ from swarmpy.manager.store.tables import NODES, SERVICES, TASKS, VOLUME_TRANSFER
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, group_of_service, volume_group
-from swarmpy.manager.volumes.location import (
-    claims_by,
-    data_left_behind,
-    is_orphaned,
-    newest_first,
-    services_with_data,
-)
+from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orphaned, newest_first, services_with_data
 from swarmpy.manager.volumes.replica_data import local_directories
 from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.deploys import renames
 from swarmpy.model.placement import colocation
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.placement.shared_volumes import (
-    GROUP_LABEL,
-    SPREAD_EDIT,
-    common_mounts,
-    shareable_volumes,
-)
+from swarmpy.model.placement.shared_volumes import GROUP_LABEL, SPREAD_EDIT, common_mounts, shareable_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
-from swarmpy.model.states import ModeKind, MountType, TaskState, UpdateOrder, VolumeAffinity
-from swarmpy.model.storage.mounts import (
-    is_kept_by_default,
-    is_system_path,
-    local_mounts,
-    normalize_path,
-    normalize_source,
-)
+from swarmpy.model.states import ModeKind, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica, is_system_path
 from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import is_helper
@@ -135,9 +119,8 @@ def data_ruled_out(view: StoreView, spec: ServiceSpec, confined: ServiceSpec) ->
     if spec.task.placement == confined.task.placement:
         return []
     found = [location for node_id, location in _data_locations(view, spec) if is_ruled_out(node_id)]
-    service, mounts = _named(view, spec.name), local_mounts(with_known_volumes(view, spec).task)
-    has_opted_out = spec.task.placement.volume_affinity is VolumeAffinity.NONE
-    if service is not None and spec.mode.kind is ModeKind.GLOBAL and mounts and not has_opted_out:
+    service, mounts = _named(view, spec.name), mounts_of(with_known_volumes(view, spec).task).followed
+    if service is not None and spec.mode.kind is ModeKind.GLOBAL and mounts:
         tasks = view.find(TASKS, "service_id", service.id)
         nodes = (view.get(NODES, task.node_id) for task in tasks if task.is_wanted and is_ruled_out(task.node_id))
         found += [f"{mounts[0].source} on node {node.name}" for node in nodes if node is not None]
@@ -154,8 +137,7 @@ def _data_locations(view: StoreView, spec: ServiceSpec) -> Iterator[tuple[str, s
         else:
             yield claim.node_id, claim.location
     # Check the mounts too: a removed or unused volume has no claim until a transfer into that volume is committed.
-    mounts = () if spec.task.placement.volume_affinity is VolumeAffinity.NONE else local_mounts(spec.task)
-    sources = {claim.source for claim in claims} | {mount.source for mount in mounts}
+    sources = {claim.source for claim in claims} | {record.source for record in mounts_of(spec.task).followed}
     for transfer in view.all(VOLUME_TRANSFERS):
         if not (transfer.is_committed or transfer.is_canceled or transfer.error):
             for volume in sorted(sources.intersection(transfer.volumes)):
@@ -215,9 +197,7 @@ def node_warnings(
             warnings += (data.consequence(verb) for data in here)
             warnings += _follower_warnings(view, service, node, verb) if service.id in running and not here else ()
         if service.spec.mode.kind is ModeKind.GLOBAL and service.id in running:
-            volumes = (
-                mount.source for mount in local_mounts(service.effective_spec.task) if mount.type is MountType.VOLUME
-            )
+            volumes = (record.volume for record in service.mounts.local if record.volume)
             warnings += (
                 f"{service.name} will stop on node {node.name}, which has volume {volume}" for volume in volumes
             )
@@ -307,9 +287,9 @@ def placement_obstacle(task: TaskSpec, node: Node | None, replicas: int) -> str:
 
 def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
     """Warn about volumes with data that `spec` no longer mounts, or whose node the replicas no longer return to."""
-    mounted = {mount.source for mount in spec.task.container.mounts}
+    mounted = {record.source for record in mounts_of(spec.task).all}
     is_untied = spec.task.placement.volume_affinity is VolumeAffinity.NONE
-    if not is_untied and all(mount.source in mounted for mount in local_mounts(before.task)):
+    if not is_untied and all(record.source in mounted for record in mounts_of(before.task).local):
         return
     kept = mounted | {data.claim.source for data in replica_data(view, spec)}
     for data in replica_data(view, before):
@@ -324,11 +304,10 @@ def _mount_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> 
 
 def _target_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec) -> Iterator[str]:
     """Warn about data that is mounted at another path, since the program may still look for it at the old one."""
-    in_use = {normalize_path(mount.target) for mount in spec.task.container.mounts}
-    targets = {normalize_source(mount.source): mount.target for mount in local_mounts(spec.task)}
-    for old in local_mounts(before.task):
-        source = normalize_source(old.source)
-        is_moved = source in targets and normalize_path(old.target) not in in_use
+    in_use = {record.target for record in mounts_of(spec.task).all}
+    targets = {record.source: record.target for record in mounts_of(spec.task).local}
+    for old in mounts_of(before.task).local:
+        is_moved = (source := old.source) in targets and old.target not in in_use
         if is_moved and any(data.claim.source == source for data in replica_data(view, before)):
             yield (
                 f"{source_label(source)} moves from {old.target} to {targets[source]}: a program that still uses "
@@ -343,8 +322,9 @@ def _second_writer_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]
     """
     is_overlapping = spec.update.order is UpdateOrder.START_FIRST and spec.mode.kind is ModeKind.REPLICATED
     directories = {claim.source for claim in claims_by(view, "service", spec.name.casefold()) if claim.is_local}
-    kept = (mount.source for mount in local_mounts(spec.task) if is_kept_by_default(spec, mount, directories))
-    if is_overlapping and spec.backup is None and (source := next(kept, "")):
+    is_default = is_single_replica(spec) and not spec.task.placement.volume_affinity and spec.backup is None
+    kept = (record.source for record in mounts_of(spec.task).followed if record.volume or record.source in directories)
+    if is_overlapping and is_default and (source := next(kept, "")):
         yield (
             f"with the order start-first, two tasks write to {source_label(source)} during an update, which corrupts "
             "most databases: use stop-first, or set the volume affinity if the program allows that"
@@ -362,8 +342,9 @@ def renamed_stack_notes(view: StoreView, spec: ServiceSpec, transfers: Collectio
         return
     own = {data.claim.source for data in replica_data(view, spec)}
     own.update(volume for transfer in transfers if transfer.is_committed for volume in transfer.volumes)
-    for mount in renames.stack_volumes(spec):
-        is_new = mount in kept and mount.source not in own and not claims_by(view, "volume", mount.source)
+    for mount in (record.mount for record in kept if record.is_plain_volume):
+        is_of_stack = mount.source.startswith(f"{stack}_") and STACK_LABEL in mount.labels
+        is_new = is_of_stack and mount.source not in own and not claims_by(view, "volume", mount.source)
         if is_new and (names := sorted(set(_volumes_in_other_stacks(view, spec, stack, mount.source)))):
             others = " or ".join(names[:_MAX_OTHER_STACKS]) + (" or similar" if names[_MAX_OTHER_STACKS:] else "")
             yield f"volume {mount.source} is new. If you renamed a stack, set its `name` to {others} to keep the data"

@@ -54,19 +54,18 @@ from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     are_kept_apart,
     are_nested,
-    bind_sources,
     can_run_on,
     listed_in,
     may_run_apart,
-    shareable_mounts,
     shareable_volumes,
     stays_spread,
     writes_to,
 )
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, TaskSpec
-from swarmpy.model.states import MountType, VolumeAffinity
-from swarmpy.model.storage.mounts import is_system_path, local_mounts, normalize_source
-from swarmpy.model.storage.volume import OWNER_LABEL
+from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.mounts import is_system_path
+from swarmpy.model.storage.volume import OWNER_LABEL, owning_stack
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key, source_label
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.workload.hook import hook_job_name, is_hook_job, owner_name
@@ -96,7 +95,7 @@ class VolumeGroup:
         self._view, self._version, self.is_single_service = view, version, is_single_service
         self.services, self.shared = services, frozenset(shared)
         self.service = services[owner_name(version.name).casefold()]
-        self._own_volumes = sorted(self.shared.intersection(shareable_mounts(version.task, shared)))
+        self._own_volumes = sorted(self.shared.intersection(mounts_of(version.task).shareable))
         self._ties: dict[str, bool] = {}
 
     @property
@@ -126,7 +125,7 @@ class VolumeGroup:
 
         def mounts_one(task: Task) -> bool:
             version = self._view.get(SERVICE_VERSIONS, task.service_version_id)
-            return version is not None and not self.shared.isdisjoint(shareable_mounts(version.task, self.shared))
+            return version is not None and not self.shared.isdisjoint(mounts_of(version.task).shareable)
 
         return [task for _, task in self._tasks if task.is_wanted and task.node_id and mounts_one(task)]
 
@@ -270,8 +269,8 @@ class VolumeGroup:
     @cached_property
     def claims(self) -> list[VolumeClaim]:
         """Each slot's claim on its newest data in each volume, newest first. Slots of removed services count too."""
-        view, tasks = self._view, (service.effective_spec.task for service in self.services.values())
-        volumes = self.shared.union(*(shareable_mounts(task, bind_sources(task)) for task in tasks))
+        view = self._view
+        volumes = self.shared.union(*(service.mounts.shareable for service in self.services.values()))
         stored = (claim for volume in volumes for claim in claims_by(view, "volume", volume))
         slots = [claim.owner for claim in stored if claim.service in self.services or is_orphaned(view, claim)]
         claims = newest_claims(view, (*slots, *((name, task.slot) for name, task in self._tasks)), volumes)
@@ -435,7 +434,7 @@ def _group_of_several(view: StoreView, version: ServiceVersion, service: Service
     for volume in listed_in(service.spec, GROUP_LABEL):
         if volume in users or (volume.startswith(f"{service.stack}_") and not is_remote(view, volume)):
             shared.add(volume)
-    for volume in (name for name in users.keys() & mounts.keys() if mounts[name].read_only):
+    for volume in (name for name in users.keys() & mounts.keys() if mounts[name].mount.read_only):
         if any(claim.has_data and is_orphaned(view, claim) for claim in claims_by(view, "volume", volume)):
             shared.add(volume)
     return None if shared.isdisjoint(mounts) else VolumeGroup(view, version, services, shared)
@@ -478,7 +477,7 @@ def required_directories(view: StoreView, task: Task) -> list[VolumeClaim]:
     version = view.get(SERVICE_VERSIONS, task.service_version_id)
     if version is None or version.task.placement.volume_affinity is VolumeAffinity.PREFER:
         return []
-    claims = affinity_of(view, task, version).latest if bind_sources(version.task) else ()
+    claims = affinity_of(view, task, version).latest if mounts_of(version.task).binds else ()
     return [claim for claim in claims if claim.is_local is not None and not claim.is_released]
 
 
@@ -504,7 +503,7 @@ def is_held_by_other(view: StoreView, service_name: str, task: Task, claim: Volu
 
 
 def _written_sources(service: Service) -> set[str]:
-    return {normalize_source(mount.source) for mount in local_mounts(service.effective_spec.task)}
+    return {record.source for record in service.mounts.local}
 
 
 def _uses_own_copy(view: StoreView, service: Service, source: str) -> bool:
@@ -512,33 +511,28 @@ def _uses_own_copy(view: StoreView, service: Service, source: str) -> bool:
     nodes = {claim.node_id for claim in claims_by(view, "volume", source)}
     for task in view.find(TASKS, "service_id", service.id) if nodes and source not in _written_sources(service) else ():
         version = view.get(SERVICE_VERSIONS, task.service_version_id)
-        if (
-            has_run(task)
-            and task.node_id not in nodes
-            and version
-            and source in shareable_mounts(version.task, (source,))
-        ):
+        if has_run(task) and task.node_id not in nodes and version and source in mounts_of(version.task).shareable:
             return True
     return False
 
 
-def _followed_writers(view: StoreView, service: Service, mount: Mount) -> list[Service]:
+def _followed_writers(view: StoreView, service: Service, record: MountRecord) -> list[Service]:
     """Return the writers outside a service's stack that it follows for a mount. A path must be exactly the same.
 
     Unrelated stacks use paths such as `/data`. So a path is followed only if the service could start on the writer's
     node anyway, and does not use another node's directory already.
     """
-    source = normalize_source(mount.source)
+    source = record.source
     claims = [claim for claim in claims_by(view, "volume", source) if claim.has_data]
-    if mount.type is not MountType.BIND:
+    if record.volume:
         users = list(view.find(SERVICES, "volume", source))
     elif has_data_rules(view) and not _uses_own_copy(view, service, source):  # COMPAT(0.11.0): `has_data_rules`
         names = {claim.service for claim in claims if may_inherit(view, service, claim)}
         users = [user for name in sorted(names) for user in view.find(SERVICES, "name", name)]
     else:
         return []
-    foreign = [user for user in users if user.id != service.id and not _is_peer(service, user, mount)]
-    own = [claim for claim in claims if _is_own_claim(view, service, claim, mount)] if foreign else []
+    foreign = [user for user in users if user.id != service.id and not _is_peer(service, user, record)]
+    own = [claim for claim in claims if _is_own_claim(view, service, claim, record)] if foreign else []
     if not all(claim.is_released for claim in own):
         return []
     abandoned = {claim.node_id for claim in own}
@@ -549,30 +543,26 @@ def _followed_writers(view: StoreView, service: Service, mount: Mount) -> list[S
         if (not own or user.name.casefold() in elsewhere)
         and _can_join(user)
         and writes_to(user.effective_spec, source)
-        and _is_same_volume(mount, shareable_mounts(user.effective_spec.task, (source,))[source])
+        and _is_same_volume(record, user.mounts.shareable[source])
     ]
 
 
-def _is_peer(service: Service, other: Service, mount: Mount) -> bool:
+def _is_peer(service: Service, other: Service, record: MountRecord) -> bool:
     """Return whether two services that share a mount place each other. Outside stacks, they do so only for volumes."""
-    return other.id == service.id or (
-        other.stack == service.stack and bool(other.stack or mount.type is not MountType.BIND)
-    )
+    return other.id == service.id or (other.stack == service.stack and bool(other.stack or record.volume))
 
 
-def _is_own_claim(view: StoreView, service: Service, claim: VolumeClaim, mount: Mount) -> bool:
+def _is_own_claim(view: StoreView, service: Service, claim: VolumeClaim, record: MountRecord) -> bool:
     named = view.find(SERVICES, "name", claim.service)
-    return any(_is_peer(service, other, mount) for other in named) if named else is_from_stack(claim, service.stack)
+    return any(_is_peer(service, other, record) for other in named) if named else is_from_stack(claim, service.stack)
 
 
-def _group_mounts(view: StoreView, service: Service, task: TaskSpec) -> dict[str, Mount]:
+def _group_mounts(view: StoreView, service: Service, task: TaskSpec) -> dict[str, MountRecord]:
     """Return the mounts through which a task of a service may join a group, by source."""
     return {
-        source: mount
-        for source, mount in shareable_mounts(task, bind_sources(task)).items()
-        if mount.type is not MountType.BIND
-        or _is_shared_path(view, service, source)
-        or _followed_writers(view, service, mount)
+        source: record
+        for source, record in mounts_of(task).shareable.items()
+        if record.volume or _is_shared_path(view, service, source) or _followed_writers(view, service, record)
     }
 
 
@@ -605,7 +595,7 @@ def _peers(view: StoreView, service: Service, source: str) -> Iterator[tuple[Ser
         return
     stack = view.find(SERVICES, "stack", service.stack) if service.stack else ()
     for other in (other for other in stack if other.stack == service.stack):
-        paths = [path for path in bind_sources(other.spec.task) if _is_same_data(path, source)]
+        paths = [path for path in mounts_of(other.spec.task).binds if _is_same_data(path, source)]
         if paths and (other is service or not are_kept_apart(service.spec, other.spec, view.all(NODES))):
             yield from ((other, path) for path in shareable_volumes(other.spec, paths) if path in paths)
 
@@ -616,7 +606,7 @@ def _is_same_data(source: str, other: str) -> bool:
 
 
 def _connected(
-    view: StoreView, service: Service, mounts: Mapping[str, Mount]
+    view: StoreView, service: Service, mounts: Mapping[str, MountRecord]
 ) -> tuple[dict[str, Service], Counter[str]]:
     """Return `service` and all services linked to it by shared volumes, and how many services mount each volume."""
     own_name = service.name.casefold()
@@ -633,37 +623,34 @@ def _connected(
         if other.spec.labels.get(GROUP_LABEL) == label and other.id != service.id and _can_join(other):
             add(other)
     while pending:
-        mount = pending.pop()
-        source = normalize_source(mount.source)
-        if source in seen:
+        record = pending.pop()
+        if (source := record.source) in seen:
             continue
         seen.add(source)
         if is_remote(view, source):
             continue
         names = {own_name for own in mounts if _is_same_data(own, source)}
         for other, own in _peers(view, service, source):
-            name, other_mount = other.name.casefold(), shareable_mounts(other.effective_spec.task, (own,))[own]
-            if name != own_name and _can_join(other) and _is_same_volume(mount, other_mount):
+            name = other.name.casefold()
+            if name != own_name and _can_join(other) and _is_same_volume(record, other.mounts.shareable[own]):
                 names.add(name)
                 if name not in services:
                     add(other)
-        followed = {writer.name.casefold(): writer for writer in _followed_writers(view, service, mount)}
+        followed = {writer.name.casefold(): writer for writer in _followed_writers(view, service, record)}
         services |= followed
         users[source] = len(names | followed.keys())
     return services, users
 
 
 def _can_join(service: Service) -> bool:
-    return not is_hook_job(service.name) and bool(
-        shareable_volumes(service.effective_spec, bind_sources(service.spec.task))
-    )
+    return not (is_hook_job(service.name) or service.spec.mode.kind.is_global) and bool(service.mounts.shareable)
 
 
-def _is_same_volume(mount: Mount, other: Mount) -> bool:
+def _is_same_volume(first: MountRecord, other: MountRecord) -> bool:
     """Return whether two mounts with the same volume name can share the volume.
 
     They cannot if they belong to different stacks and a user with the deployer role owns one of them. Nodes refuse such
     a mount.
     """
-    stacks = {mount.labels.get(OWNER_LABEL) or mount.labels.get(STACK_LABEL) for mount in (mount, other)} - {None}
-    return len(stacks) < 2 or not any(OWNER_LABEL in mount.labels for mount in (mount, other))
+    both = (first.mount.labels, other.mount.labels)
+    return len(set(map(owning_stack, both)) - {""}) < 2 or not any(OWNER_LABEL in labels for labels in both)

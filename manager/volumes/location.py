@@ -17,10 +17,10 @@ from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, listed_in
-from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.image_volumes import replica_source
-from swarmpy.model.storage.mounts import is_per_task, local_mounts, normalize_source
+from swarmpy.model.storage.mount_records import MountRecord, Sharing, mounts_of
+from swarmpy.model.storage.mounts import normalize_source
 from swarmpy.model.storage.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id, slot_key
 from swarmpy.model.workload.hook import hook_job_name, owner_name
 from swarmpy.model.workload.placeholders import expand, placeholder_values
@@ -242,15 +242,15 @@ def _of_successors(claims: Sequence[VolumeClaim], others: Sequence[VolumeClaim])
     return direct and direct + _of_successors(direct, [claim for claim in others if claim.service not in names])
 
 
-def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
+def mounts_by_source(version: ServiceVersion, task: Task, node: Node) -> dict[str, MountRecord]:
     """Return the local mounts that a task would have on a node, by their source with placeholders filled in."""
-    mounts = (mount for mount in local_mounts(version.task) if not is_per_task(mount))
-    return {source: mount for mount in mounts if (source := expand_source(mount, version, task, node))}
+    records = (record for record in mounts_of(version.task).local if record.sharing is not Sharing.TASK)
+    return {source: record for record in records if (source := expand_source(record, version, task, node))}
 
 
-def expand_source(mount: Mount, version: ServiceVersion, task: Task, node: Node) -> str:
+def expand_source(record: MountRecord, version: ServiceVersion, task: Task, node: Node) -> str:
     """Return a mount's source with its placeholders filled in; empty if the template is invalid or too costly."""
-    source = replica_source(mount, task.slot)
+    source = replica_source(record.mount, task.slot)
     if "{{" not in source:
         return normalize_source(source)
     values = placeholder_values(

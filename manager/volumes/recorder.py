@@ -30,7 +30,7 @@ from swarmpy.manager.volumes.single_writers import mark_remote_databases
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.model.cluster.node import is_reachable
 from swarmpy.model.states import TaskState
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.model.storage.volume_copy import VolumeCopy, VolumeReport
 from swarmpy.model.workload.service import DataLeftBehind
@@ -124,7 +124,7 @@ class VolumeClaimRecorder:
 
     def _queue_all(self) -> None:
         view = self._store.view()
-        services = {version.service_id for version in view.all(SERVICE_VERSIONS) if local_mounts(version.task)}
+        services = {version.service_id for version in view.all(SERVICE_VERSIONS) if mounts_of(version.task).local}
         self._tasks.update(task.id for service_id in services for task in view.find(TASKS, "service_id", service_id))
         self._nodes.update(claim.node_id for claim in view.all(VOLUME_CLAIMS))
         self._has_work.set()
@@ -251,7 +251,7 @@ class VolumeClaimRecorder:
 
 def _has_local_mounts(view: StoreView, task: Task) -> bool:
     version = view.get(SERVICE_VERSIONS, task.service_version_id) if task.slot and task.node_id else None
-    return version is not None and bool(local_mounts(version.task))
+    return version is not None and bool(mounts_of(version.task).local)
 
 
 def _ran_without(view: StoreView, task: Task, claim: VolumeClaim) -> bool:

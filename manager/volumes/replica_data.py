@@ -18,7 +18,6 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by, is_node_data, newest_first
 from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
-    bind_sources,
     common_mounts,
     gathering_mounts,
     gathering_note,
@@ -27,14 +26,15 @@ from swarmpy.model.placement.shared_volumes import (
     peak_tasks,
     shareable_volumes,
 )
-from swarmpy.model.spec.service_spec import Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.engines import is_database_path
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.service import Service
 
 
-def gathered_mounts(view: StoreView, spec: ServiceSpec) -> dict[str, Mount]:
+def gathered_mounts(view: StoreView, spec: ServiceSpec) -> dict[str, MountRecord]:
     """Return, by source, the mounts that keep all replicas of a service on one node. The spec need not be stored."""
     mounts = gathering_mounts(spec, local_directories(view, spec))
     if not mounts:
@@ -83,8 +83,8 @@ def gathering_notes(view: StoreView, spec: ServiceSpec, before: ServiceSpec | No
 
 def local_directories(view: StoreView, spec: ServiceSpec) -> set[str]:
     """Return the bind mount sources of a service that are known to be directories or files on the nodes' own disks."""
-    if not (paths := bind_sources(spec.task)):
-        return paths
+    if not (paths := mounts_of(spec.task).binds):
+        return set()
     claims = (claim for claim in claims_by(view, "service", spec.name.casefold()) if claim.is_local is not None)
     reported = {claim.source: is_node_data(view, claim) for claim in reversed(newest_first(claims))}
     return {path for path in paths if reported.get(path, path in listed_in(spec, LOCAL_PATHS_LABEL))}

@@ -11,10 +11,9 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import Slot, claims_by, expand_source, is_orphaned, newest_claims, with_implied
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.spec.service_spec import Mount
-from swarmpy.model.states import MountType, TaskState, VolumeAffinity
+from swarmpy.model.states import TaskState, VolumeAffinity
 from swarmpy.model.storage.backup_scope import overlaps
-from swarmpy.model.storage.image_volumes import is_image_volume
-from swarmpy.model.storage.mounts import node_directory, writable_mounts
+from swarmpy.model.storage.mount_records import MountRecord, Origin, Sharing, mounts_of
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.hook import owner_name
@@ -40,30 +39,29 @@ class VolumeUser(NamedTuple):
 
 def mounted_volumes(version: ServiceVersion, task: Task, node: Node) -> dict[str, Mount]:
     """Return the mounts of named volumes that a task would have on a node, read-only ones too, by volume name."""
-    mounts = (mount for mount in version.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
-    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # of two mounts, the writable one counts
-    return {expand_source(mount, version, task, node): mount for mount in by_writability}
+    records = mounts_of(version.task).volumes.values()
+    return {expand_source(record, version, task, node): record.mount for record in records}
 
 
 def mounts_any(version: ServiceVersion, task: Task, node: Node, sources: Collection[str]) -> bool:
     """Return whether a task would mount any of the volumes on a node, or some files of any of the directories."""
     paths = [source for source in sources if source.startswith("/")]
     mounted = (
-        expand_source(mount, version, task, node) if mount.type is MountType.BIND else node_directory(mount)
-        for mount in (version.task.container.mounts if paths else ())
+        expand_source(record, version, task, node) if record.origin is Origin.NODE else record.path
+        for record in (mounts_of(version.task).all if paths else ())
     )
     is_shown = any(overlaps(source, path) for source in mounted if source for path in paths)
     return is_shown or not mounted_volumes(version, task, node).keys().isdisjoint(sources)
 
 
-def claimed_mount(view: StoreView, claim: VolumeClaim) -> Mount | None:
+def claimed_mount(view: StoreView, claim: VolumeClaim) -> MountRecord | None:
     """Return the writable mount of a claim's volume or directory in the slot's next task; None if there is none."""
     node = view.get(NODES, claim.node_id) or Node(id=claim.node_id)
     for service in view.find(SERVICES, "name", claim.service):
         task = next_task(service, claim.slot)
         if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is not None:
-            mounts = {expand_source(mount, version, task, node): mount for mount in writable_mounts(version.task)}
-            return mounts.get(claim.source)
+            written = mounts_of(version.task).written
+            return {expand_source(record, version, task, node): record for record in written}.get(claim.source)
     return None
 
 
@@ -76,9 +74,11 @@ def volume_users(view: StoreView, volumes: Collection[str]) -> Iterator[VolumeUs
     """Yield the stored tasks that mount any of the volumes or directories, on whichever node."""
     has_paths = any(volume.startswith("/") for volume in volumes)
     for version in view.all(SERVICE_VERSIONS):
-        mounts = version.task.container.mounts
-        may_match = (mount.source in volumes or "{{" in mount.source or is_image_volume(mount) for mount in mounts)
-        if not (any(may_match) or (has_paths and any(map(node_directory, mounts)))):
+        if not any(
+            record.source in volumes or (has_paths and record.path) or record.sharing is not Sharing.ALL
+            for record in mounts_of(version.task).all
+            if record.source
+        ):
             continue
         for task in view.find(TASKS, "service_id", version.service_id):
             if task.spec_version == version.number:

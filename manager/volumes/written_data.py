@@ -9,12 +9,11 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, SERVI
 from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.manager.volumes.location import claims_by, locate, mounts_by_source, newest_first
 from swarmpy.manager.volumes.users import claimed_mount
-from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupStatus, Omission
 from swarmpy.model.storage.backup_scope import copy_backup_name, directory_backup_name, excluded_patterns, is_excluded
-from swarmpy.model.storage.mounts import is_system_path, local_mounts, node_directory, writable_mounts
-from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.model.workload.service import Service
 
@@ -31,7 +30,7 @@ class WrittenData:
     """
 
     claim: VolumeClaim
-    mount: Mount
+    record: MountRecord
     name: str
     source: str
     exclude: tuple[str, ...]
@@ -42,41 +41,30 @@ def written_data(view: StoreView, service: Service) -> Iterator[WrittenData]:
     spec, policy = service.effective_spec, service.spec.backup
     entries = policy.exclude if policy else ()
     in_use = _global_data(view, service) if spec.mode.kind.is_global else data_in_use(view, service)
-    for claim, mount in in_use.items():
-        path = claim.source if claim.is_directory else node_directory(mount)
+    for claim, record in in_use.items():
+        path = claim.source if claim.is_directory else record.path
         # A volume may be mounted several times, with different subpaths.
-        mounts = [other for other in writable_mounts(spec.task) if other.source == mount.source] or [mount]
+        mounts = [other for other in mounts_of(spec.task).written if other.source == record.source] or [record]
         kept = [other for other in mounts if not is_excluded(entries, spec, other)]
         patterns = {pattern for other in kept for pattern in excluded_patterns(entries, spec, other)}
-        patterns.update(filter(None, (other.options.get("subpath") for other in mounts if other not in kept)))
-        omission = _omission(view, service, claim, mount, path) if kept else Omission.EXCLUDED
+        patterns.update(filter(None, (other.mount.options.get("subpath") for other in mounts if other not in kept)))
+        omission = _omission(view, service, claim, record, path) if kept else Omission.EXCLUDED
         name = directory_backup_name(service.stack, path) if path else claim.source
-        yield WrittenData(claim, mount, name, path or claim.source, tuple(sorted(patterns)), omission)
+        yield WrittenData(claim, record, name, path or claim.source, tuple(sorted(patterns)), omission)
 
 
 def status_of(view: StoreView, claim: VolumeClaim) -> BackupStatus | None:
     """Return the status of the backups of a replica's volume or directory. One with a schedule is preferred."""
     service = next(iter(view.find(SERVICES, "name", claim.service)), None)
-    mount = claimed_mount(view, claim)
-    path = claim.source if claim.is_directory else "" if mount is None else node_directory(mount)
+    record = claimed_mount(view, claim)
+    path = claim.source if claim.is_directory else "" if record is None else record.path
     name = directory_backup_name("" if service is None else service.stack, path) if path else claim.source
     names = (copy_backup_name(name, claim.node_id), name, copy_backup_name(name, claim.node_name))
     statuses = filter(None, (view.get(BACKUPS, candidate) for candidate in names))
     return min(statuses, key=lambda status: not status.schedule, default=None)
 
 
-def remote_volumes(service: Service) -> dict[str, Omission]:
-    """Return the volumes that a service writes to and that are on no node, each with why backups leave it out."""
-    task = service.effective_spec.task
-    remote = (mount for mount in writable_mounts(task) if mount not in local_mounts(task))
-    return {mount.source: Omission.FILE_SERVER if _has_server(mount) else Omission.DRIVER for mount in remote}
-
-
-def _has_server(mount: Mount) -> bool:
-    return mount.driver in ("", LOCAL) and mount.driver_options.get("type") != "tmpfs"
-
-
-def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
+def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, MountRecord]:
     """Return where each replica's newest data is, as a map from volume claim to mount, ordered by replica slot.
 
     A claim records which node has a replica's data in one volume or directory. Replicas that were removed by scaling
@@ -94,10 +82,10 @@ def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
     )
     newest = {(claim.slot if slots else 0, claim.source): claim for claim in reversed(newest_first(claims))}
     by_slot = sorted(newest.values(), key=lambda claim: (claim.slot, claim.source))
-    return {claim: mount for claim in by_slot if (mount := claimed_mount(view, claim))}
+    return {claim: record for claim in by_slot if (record := claimed_mount(view, claim))}
 
 
-def _global_data(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
+def _global_data(view: StoreView, service: Service) -> dict[VolumeClaim, MountRecord]:
     """Return the data on the nodes that a global service runs on. Its tasks have no claims, so these are made up."""
     name, found = service.name.casefold(), {}
     tasks = sorted(view.find(TASKS, "service_id", service.id), key=lambda task: task.created_at)
@@ -110,14 +98,14 @@ def _global_data(view: StoreView, service: Service) -> dict[VolumeClaim, Mount]:
     for node_id, task in sorted(started.items()):
         node, version = view.get(NODES, node_id), view.get(SERVICE_VERSIONS, task.service_version_id)
         if node is not None and version is not None and node_id in wanted:
-            for source, mount in mounts_by_source(version, task, node).items():
-                found[VolumeClaim(claim_id(name, 0, node_id, source), name, 0, source, node_id, node.name)] = mount
+            for source, record in mounts_by_source(version, task, node).items():
+                found[VolumeClaim(claim_id(name, 0, node_id, source), name, 0, source, node_id, node.name)] = record
     return found
 
 
-def _omission(view: StoreView, service: Service, claim: VolumeClaim, mount: Mount, path: str) -> Omission | None:
+def _omission(view: StoreView, service: Service, claim: VolumeClaim, record: MountRecord, path: str) -> Omission | None:
     if not path:
-        return Omission.DRIVER if mount.driver_options else None
+        return record.omission
     if is_system_path(path):
         return Omission.SYSTEM_PATH
     if claim.is_known_remote or claim.is_void:

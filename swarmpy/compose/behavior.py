@@ -18,25 +18,17 @@ from swarmpy.model.placement.shared_volumes import (
     can_run_on,
     gathering_mounts,
     listed_in,
-    shareable_mounts,
     shareable_volumes,
     sharing_services,
     writes_to,
 )
 from swarmpy.model.spec.payloads import writable_archives
-from swarmpy.model.spec.service_spec import IMAGE_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import IMAGE_LABEL, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
-from swarmpy.model.states import FailureAction, MountType, UpdateOrder, VolumeAffinity
+from swarmpy.model.states import FailureAction, UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.image_volumes import can_keep_volumes, unnamed_data_paths
-from swarmpy.model.storage.mounts import (
-    is_per_task,
-    is_system_path,
-    local_mounts,
-    normalize_path,
-    normalize_source,
-    writable_mounts,
-)
-from swarmpy.model.storage.volume import LOCAL
+from swarmpy.model.storage.mount_records import Locality, MountRecord, Origin, Sharing, mounts_of
+from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.workload.absence import JOB_WAIT_S
 from swarmpy.model.workload.service import Service
 
@@ -93,10 +85,8 @@ def describe_service(
 
 def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
     spec = service.effective_spec
-    kept = sorted(
-        {normalize_path(mount.target) for mount in _lasting_mounts(spec)}.union(writable_archives(spec.task.container))
-    )
-    lost = {normalize_path(mount.target) for mount in writable_mounts(spec.task) if not is_system_path(mount.source)}
+    kept = sorted({record.target for record in _lasting_mounts(spec)}.union(writable_archives(spec.task.container)))
+    lost = {record.target for record in mounts_of(spec.task).written if not is_system_path(record.source)}
     unknown = [_UNKNOWN_VOLUMES] if declared is None else []
     if can_keep_volumes(service.spec):
         kept, unknown = kept + unknown, []
@@ -107,12 +97,12 @@ def _data(service: Service, declared: Collection[str] | None) -> Iterator[str]:
         yield f"loses writes to {', '.join(paths)}"
 
 
-def _lasting_mounts(spec: ServiceSpec) -> list[Mount]:
+def _lasting_mounts(spec: ServiceSpec) -> list[MountRecord]:
     """Return the writable mounts whose files are kept when a task is replaced."""
-    mounts = (
-        mount for mount in writable_mounts(spec.task) if not is_per_task(mount) and not is_system_path(mount.source)
-    )
-    return [mount for mount in mounts if mount.driver_options.get("type") != "tmpfs"]
+    written = (record for record in mounts_of(spec.task).written if not is_system_path(record.source))
+    return [
+        record for record in written if record.sharing is not Sharing.TASK and record.locality is not Locality.MEMORY
+    ]
 
 
 def _failover(
@@ -154,9 +144,10 @@ def describe_waiting(
             return f"{_WAITS} (follows {source})"
     writers = [member for member in members if any(writes_to(member.effective_spec, volume) for volume in shared)]
     if any(
-        _waits(member, directories.local) or (member in writers and not _may_leave(member.spec)) for member in members
+        member.holding_mounts(directories.local) or (member in writers and not _may_leave(member.spec))
+        for member in members
     ):
-        own = [volume for volume in shared if volume in shareable_mounts(spec.task, shared)]
+        own = [volume for volume in shared if volume in mounts_of(spec.task).shareable_with(shared)]
         return f"{_WAITS} (shares {_describe_sources(service, own)})" if own else _WAITS
     return ""
 
@@ -195,21 +186,15 @@ def _without_roots(service: Service, roots: Collection[str]) -> Service:
 
 def _describe_moved_data(spec: ServiceSpec, directories: Collection[str], *, is_shared: bool) -> str:
     """Describe what happens to a task's data when the task moves. For a volume plugin, that depends on the plugin."""
-    mounts, local = _lasting_mounts(spec), local_mounts(spec.task)
-    paths = [
-        mount for mount in mounts if mount.type is MountType.BIND and normalize_source(mount.source) not in directories
-    ]
-    if is_shared or any(mount in local and mount not in paths for mount in mounts):
+    mounts = _lasting_mounts(spec)
+    paths = [record for record in mounts if record.origin is Origin.NODE and record.source not in directories]
+    if is_shared or any(record.is_on_disk and record not in paths for record in mounts):
         return " without its local data"
     if paths:
         return f" and uses the new node's {paths[0].source}"
-    if any(mount.driver not in ("", LOCAL) for mount in mounts):
+    if any(record.locality is Locality.PLUGIN for record in mounts):
         return " with what its plugin provides there"
     return " with its data" if mounts else ""
-
-
-def _waits(service: Service, directories: Collection[str]) -> bool:
-    return any(service.waits_for(mount, directories) for mount in local_mounts(service.effective_spec.task))
 
 
 def _may_leave(spec: ServiceSpec) -> bool:
@@ -227,7 +212,7 @@ def _update(service: Service, pull_policy: PullPolicy) -> Iterator[str]:
     image = spec.task.container.image
     tag = spec.labels.get(IMAGE_LABEL, "")
     if tag and "@" not in tag and not is_swarm_image(image):
-        has_data = bool(writable_mounts(spec.task))
+        has_data = bool(mounts_of(spec.task).written)
         if keeps_digest(tag, pull_policy, has_data=has_data):
             yield "the image stays until you ask"
 

@@ -9,7 +9,7 @@ from typing import Final
 
 from swarmpy.compose import traefik
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import MountType
+from swarmpy.model.storage.mount_records import Origin, mounts_of
 
 _DOCKER_PROVIDER: Final = re.compile(r"(?:providers[._]|--)docker(?!=false)")
 _SWARM_PROVIDER: Final = re.compile(r"(?:providers[._]swarm|swarmmode)(?!=false)")
@@ -49,8 +49,8 @@ class DiscoveringProxy:
 
 
 def mounts_docker_socket(spec: ServiceSpec) -> bool:
-    binds = (mount for mount in spec.task.container.mounts if mount.type is MountType.BIND)
-    return any(path.endswith("/docker.sock") for mount in binds for path in (mount.source, mount.target))
+    binds = (record for record in mounts_of(spec.task).all if record.origin is Origin.NODE)
+    return any(path.endswith("/docker.sock") for bind in binds for path in (bind.source, bind.target))
 
 
 def is_marked_for_a_proxy(spec: ServiceSpec) -> bool:

@@ -14,7 +14,7 @@ from swarmpy.errors import precondition
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.backup_scope import has_data_to_save
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.workload.service import Service
 
@@ -52,7 +52,7 @@ def _keeps_backups(service: StackService, before: ServiceSpec) -> bool:
 
 def _keeps_affinity(spec: ServiceSpec, before: ServiceSpec) -> bool:
     was_required = before.task.placement.volume_affinity is VolumeAffinity.REQUIRE
-    return was_required and not spec.task.placement.volume_affinity and bool(local_mounts(spec.task))
+    return was_required and not spec.task.placement.volume_affinity and bool(mounts_of(spec.task).local)
 
 
 def _check_fit(spec: ServiceSpec) -> None:

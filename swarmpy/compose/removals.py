@@ -12,7 +12,7 @@ from swarmpy.model.deploys.restrictions import RESTRICTIONS
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import ModeKind, enum_name
-from swarmpy.model.storage.mounts import backed_up_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 
 _MAX_PORTS: Final = 5
 
@@ -36,13 +36,13 @@ def find_removals(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec
     after = ({} if prune else {spec.name: spec for spec in deployed}) | {spec.name: spec for spec in desired}
     routes = {route.address: route for spec in after.values() for route in spec.routes}
     ports = {_port_key(spec, port) for spec in after.values() for port in spec.endpoint.ports if port.publish}
-    saved = {mount.source for spec in after.values() if spec.backup for mount in backed_up_mounts(spec.task)}
+    saved = {record.source for spec in after.values() if spec.backup for record in mounts_of(spec.task).backed_up}
     found = []
     for spec in sorted(deployed, key=lambda spec: spec.name):
         settings = list(_lost_routes(spec, routes))
         if spec.backup is not None and (spec.name not in after or after[spec.name].backup is None):
-            volumes = {mount.source for mount in backed_up_mounts(spec.task)}
-            if not volumes or not volumes <= saved:
+            sources = {record.source for record in mounts_of(spec.task).backed_up}
+            if not sources or not sources <= saved:
                 settings.append("the backup schedule")
         if (lost_ports := _lost_ports(spec, ports)) or settings:
             found.append(Removal(spec.name, settings, lost_ports))

@@ -16,9 +16,9 @@ from swarmpy.model.deploys import renames
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import MountType
 from swarmpy.model.storage.image_volumes import with_image_volumes
-from swarmpy.model.storage.mounts import node_directory
+from swarmpy.model.storage.mount_records import describe_mount
+from swarmpy.model.storage.volume_claim import source_label
 
 
 def check_renames(
@@ -49,7 +49,7 @@ def check_renames(
                 yield from (replace(diagnostic, is_remark=not is_same_file) for diagnostic in found)
             for mount in () if prune else renames.contested_mounts(old, service.spec):
                 is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
-                if is_rename or mount.type is MountType.VOLUME:
+                if is_rename or describe_mount(mount).volume:
                     yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
             for mount in _replaced_data(old, service.spec, empty_directories):
                 if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
@@ -62,8 +62,8 @@ def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collec
         return
     # The new service gets image volumes of its own.
     for mount, storage in replaced_mounts(old, with_image_volumes(new, legacy_volumes(old))):
-        directory = "" if storage.mount is None else node_directory(storage.mount)
-        if not directory or (directory in empty_directories and directory != node_directory(mount)):
+        directory = "" if storage.mount is None else describe_mount(storage.mount).path
+        if not directory or (directory in empty_directories and directory != describe_mount(mount).path):
             yield mount
 
 
@@ -83,22 +83,18 @@ def _second_copy(old: ServiceSpec) -> str:
 
 def _two_writers(old: ServiceSpec, mount: Mount) -> str:
     return (
-        f"service {old.name} also writes to {_describe(mount)}, and stays deployed although the file no longer has "
-        "it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep both in "
-        "the file"
+        f"service {old.name} also writes to {source_label(mount.source)}, and stays deployed although the file no "
+        "longer has it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep "
+        "both in the file"
     )
 
 
 def _empty_start(old: ServiceSpec, mount: Mount) -> str:
     return (
-        f"{mount.target} would start empty, while service {old.name} has its data in {_describe(mount)}: if that "
-        f"service was renamed, {keeping_edit(old.labels[STACK_LABEL], mount)}, and deploy with --prune; to start "
-        f"empty, run `swarmpy service rm {old.name}` first"
+        f"{mount.target} would start empty, while service {old.name} has its data in {source_label(mount.source)}: "
+        f"if that service was renamed, {keeping_edit(old.labels[STACK_LABEL], mount)}, and deploy with --prune; to "
+        f"start empty, run `swarmpy service rm {old.name}` first"
     )
-
-
-def _describe(mount: Mount) -> str:
-    return f"{'volume' if mount.type is MountType.VOLUME else 'directory'} {mount.source}"
 
 
 def _located(service: StackService, message: str, *, is_remark: bool) -> Iterator[StackDiagnostic]:

@@ -20,12 +20,11 @@ from swarmpy.model.placement.shared_volumes import (
     covers,
     listed_in,
     peak_tasks,
-    shareable_mounts,
     total_reservations,
 )
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.mounts import is_on_one_node
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_claim import source_label
 
 _OPT_OUT: Final = "`x-swarmpy: {volume_affinity: none}`"
@@ -90,7 +89,9 @@ class GroupReview:
 
     def _sharing(self, name: str) -> str:
         """Return a phrase such as "shares volume data with web", about the group's volumes that `name` mounts."""
-        mounts = {spec.name: shareable_mounts(spec.task, self.group.volumes).keys() for spec in self.group.specs}
+        mounts = {
+            spec.name: mounts_of(spec.task).shareable_with(self.group.volumes).keys() for spec in self.group.specs
+        }
         volumes = [volume for volume in self.group.volumes if volume in mounts[name]]
         others = [
             other
@@ -105,11 +106,13 @@ def global_readers(specs: Sequence[ServiceSpec]) -> Iterator[tuple[ServiceSpec, 
     for spec in specs:
         if not spec.mode.kind.is_global or spec.task.placement.volume_affinity is VolumeAffinity.NONE:
             continue
-        for volume in sorted({mount.source for mount in spec.task.container.mounts if is_on_one_node(mount)}):
-            mounts = ((spec, shareable_mounts(spec.task).get(volume)) for spec in specs if not spec.mode.kind.is_global)
-            if writer := next(
-                (service for service, mount in mounts if mount is not None and not mount.read_only), None
-            ):
+        for volume in sorted(mounts_of(spec.task).shareable_with()):
+            mounts = (
+                (spec, mounts_of(spec.task).shareable_with().get(volume))
+                for spec in specs
+                if not spec.mode.kind.is_global
+            )
+            if writer := next((service for service, mount in mounts if mount is not None and mount.is_written), None):
                 warning = (
                     f"shares volume {volume} with {writer.name}, but it is global, so its tasks on other nodes will "
                     f"see different files: remove `mode: global`; if that is intended, set {_OPT_OUT}"

@@ -13,8 +13,8 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import SourceLocation, YamlNode
 from swarmpy.compose.service.volumes import StackVolume, StackVolumes, parse_stack_volumes
 from swarmpy.errors import precondition
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import MountType
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume import LOCAL, LocalVolume
 
 
@@ -87,15 +87,11 @@ def check_no_switch(
 def _mounted_volumes(specs: Iterable[ServiceSpec]) -> dict[tuple[str, str], StackVolume]:
     """Return the volumes that services mount, by service name and target."""
     return {
-        (spec.name, mount.target): _volume_of_mount(mount)
+        (spec.name, record.target): StackVolume(record.volume, record.mount.driver, record.mount.driver_options)
         for spec in specs
-        for mount in spec.task.container.mounts
-        if mount.type is MountType.VOLUME
+        for record in mounts_of(spec.task).all
+        if record.volume
     }
-
-
-def _volume_of_mount(mount: Mount) -> StackVolume:
-    return StackVolume(mount.source, mount.driver, mount.driver_options)
 
 
 def _identity(volume: StackVolume) -> StackVolume:

@@ -18,7 +18,7 @@ from swarmpy.model.deploys.single_writers import has_remote_database, is_single_
 from swarmpy.model.placement.shared_volumes import GROUP_LABEL, gathering_mounts, listed_in
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.storage.image_volumes import can_keep_volumes, inherited_paths, unnamed_data_paths
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.model.workload.service import Service
 
@@ -140,5 +140,5 @@ class StackBehavior:
         # service has data. No node reports those paths later, so a wrong guess would never be corrected.
         may_lose_data = declared is None and not spec.mode.kind.is_job and not can_keep_volumes(service.spec)
         unkept = may_lose_data or unnamed_data_paths(service.spec.task, declared or ())
-        is_written = writable_mounts(spec.task) or writable_archives(spec.task.container)
+        is_written = mounts_of(spec.task).written or writable_archives(spec.task.container)
         return bool(is_written or unkept or GROUP_LABEL in spec.labels)

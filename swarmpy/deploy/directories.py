@@ -12,11 +12,11 @@ from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
-    bind_sources,
     gathering_mounts,
     listed_in,
 )
 from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.parsing.mounts import written_directories
 
@@ -68,7 +68,7 @@ def _gathering_paths(service: StackService, locations: PathLocations) -> list[st
     A project's path with files on several nodes is a checkout of its code. It is treated like a directory that is sent.
     """
     checkouts = {bind.source for bind in bind_mounts(service) if bind.relative_source}
-    paths = filter(locations.is_local, bind_sources(service.spec.task))
+    paths = filter(locations.is_local, mounts_of(service.spec.task).binds)
     local = {path for path in paths if path not in checkouts or len(locations.nodes_with_files(path)) < 2}
     return sorted(local.intersection(gathering_mounts(service.spec, local)))
 

@@ -18,7 +18,7 @@ from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.spec.service_spec import IMAGE_LABEL
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.storage.engines import is_official
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.registry.reference import is_from_tag, parse_reference
 
 if TYPE_CHECKING:
@@ -84,7 +84,7 @@ class KeptImages:
         if not tag or "@" in tag or is_swarm_image(tag):
             return ""
         has_data = deployed is None or any(
-            writable_mounts(version.task) for version in (service.mounted_spec, deployed.effective_spec)
+            mounts_of(version.task).written for version in (service.mounted_spec, deployed.effective_spec)
         )
         keeps = keeps_digest(tag, service.pull_policy, has_data=has_data)
         if deployed is None:

@@ -15,7 +15,7 @@ from swarmpy.compose.volume_switch import check_no_switch
 from swarmpy.compose.warning_format import join_words
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.placement.required_capabilities import needed_permissions
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -96,7 +96,9 @@ async def data_warnings(client: Client, steps: Sequence[DeployStep]) -> list[str
     for step in steps:
         if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
             continue
-        if writable_mounts(step.spec.task) or (step.service is not None and writable_mounts(step.service.spec.task)):
+        if mounts_of(step.spec.task).written or (
+            step.service is not None and mounts_of(step.service.spec.task).written
+        ):
             check = await client.services.check(step.spec)
             warnings += (f"{step.name}: {warning}" for warning in check.warnings)
     return warnings

@@ -18,7 +18,7 @@ from swarmpy.deploy.project import convert_project
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.deploys.adoption import SurveyQuery
-from swarmpy.model.states import MountType
+from swarmpy.model.storage.mount_records import mounts_of
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -86,8 +86,7 @@ async def _find_data(client: Client, stack: ConvertedStack, other: ConvertedStac
 
 
 def _volumes(stack: ConvertedStack) -> set[str]:
-    mounts = (mount for service in stack.services for mount in service.spec.task.container.mounts)
-    return {mount.source for mount in mounts if mount.type is MountType.VOLUME and mount.source}
+    return {volume for service in stack.services for volume in mounts_of(service.spec.task).volumes}
 
 
 def _values(specs: Iterable[ServiceSpec]) -> set[_Value]:

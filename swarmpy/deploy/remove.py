@@ -15,7 +15,6 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.users import Role, is_granted
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.storage.mounts import writable_mounts
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -84,7 +83,7 @@ async def _secrets_to_keep(client: Client, name: str, services: Sequence[Service
 
     Such a user cannot destroy a volume. That would not help if the only copy of its password or key were deleted.
     """
-    if client.has_node or (services and not any(writable_mounts(service.effective_spec.task) for service in services)):
+    if client.has_node or (services and not any(service.mounts.written for service in services)):
         return []
     secrets = await client.secrets.list(SecretFilter(labels={STACK_LABEL: name}))
     kept = sorted(secret.name for secret in secrets if ARCHIVE_LABEL not in secret.spec.labels)

@@ -18,7 +18,6 @@ from swarmpy.model.placement.shared_volumes import (
     GROUP_LABEL,
     are_nested,
     peak_tasks,
-    shareable_mounts,
     shareable_volumes,
     sharing_services,
     split_volume_problem,
@@ -28,7 +27,7 @@ from swarmpy.model.placement.shared_volumes import (
     writes_to,
 )
 from swarmpy.model.spec.service_spec import NO_RESOURCES, Resources, ServiceSpec
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -168,8 +167,10 @@ async def _shared_directories(
 ) -> set[str]:
     """Return the directories with files that a replicated service writes, unless one uses them on several nodes."""
     directories = request.directories
-    mounts = [shareable_mounts(spec.task, directories) for spec in specs if not spec.mode.kind.is_global]
-    written = {path for own in mounts for path, mount in own.items() if path in directories and not mount.read_only}
+    mounts = [mounts_of(spec.task).shareable_with(directories) for spec in specs if not spec.mode.kind.is_global]
+    written = {
+        path for own in mounts for path, mount in own.items() if path in directories and not mount.mount.read_only
+    }
     written = {path for path in directories if any(are_nested(path, other) for other in written)}
     for service in existing:
         if peak_tasks(service.spec) > 1 and not written.isdisjoint(shareable_volumes(service.spec, written)):
@@ -192,7 +193,7 @@ def _deployed_members(group: SharingServices, existing: Sequence[Service]) -> li
     return [
         member
         for member in members
-        if local_mounts(member.spec.task) or not volumes.isdisjoint(shareable_volumes(member.spec, volumes))
+        if mounts_of(member.spec.task).local or not volumes.isdisjoint(shareable_volumes(member.spec, volumes))
     ]
 
 

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from swarmpy.errors import invalid
 from swarmpy.model.spec.service_spec import TMPFS_BOOLEAN_OPTIONS, TMPFS_NUMERIC_OPTIONS, Mount, TaskSpec
 from swarmpy.model.states import MountType
-from swarmpy.model.storage.mounts import is_system_path, node_directory, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume import LOCAL, find_option_error
 from swarmpy.parsing.choices import parse_bool
 from swarmpy.parsing.engine_paths import map_engine_path
@@ -236,5 +236,5 @@ def _check_target(target: str, text: str) -> None:
 
 def written_directories(task: TaskSpec) -> list[str]:
     """Return the nodes' paths in which a task may keep data, apart from those that each node resolves itself."""
-    paths = filter(None, map(node_directory, writable_mounts(task)))
-    return [path for path in paths if "{{" not in path and not is_system_path(path) and not map_engine_path(path)]
+    paths = (record.path for record in mounts_of(task).backed_up if record.path)
+    return [path for path in paths if "{{" not in path and not map_engine_path(path)]

@@ -21,7 +21,8 @@ from swarmpy.model.spec.container import Container
 from swarmpy.model.storage.backup import BackupSource, Omission
 from swarmpy.model.storage.backup_scope import matches, overlaps
 from swarmpy.model.storage.backup_target import RepositoryAccess
-from swarmpy.model.storage.mounts import is_system_path, node_directory
+from swarmpy.model.storage.mount_records import describe_mount
+from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.util.trees import remove_tree
@@ -166,7 +167,7 @@ def _only_reads(container: Container, names: Collection[str]) -> bool:
 
 def _writes_to(container: Container, paths: Collection[str]) -> bool:
     """Return whether a container can write to any of the directories. A placeholder may expand to any of them."""
-    written = filter(None, (node_directory(mount) for mount in container.mounts if not mount.read_only))
+    written = filter(None, (describe_mount(mount).path for mount in container.mounts if not mount.read_only))
     return any(
         path.startswith(mounted.partition("{{")[0]) if "{{" in mounted else overlaps(mounted, path)
         for mounted in written

@@ -15,7 +15,7 @@ import structlog
 
 from swarmpy.linux.syscalls import lock_memory
 from swarmpy.model.cluster.activities import Activity
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.reasons import Reason
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
@@ -126,7 +126,7 @@ class ReserveGuard:
                 used,
                 growth=tuple(self._history(key).growth(used)),
                 reserved=self._meter.reserved_by(task.reservations),
-                has_data=bool(writable_mounts(task)),
+                has_data=bool(mounts_of(task).written),
                 oom_score_adj=adjustment if self._meter.reason is Reason.OUT_OF_MEMORY else 0,
             )
 

@@ -9,7 +9,6 @@ from functools import partial
 
 from swarmpy.errors import Code, InvalidSpecError, SwarmError, precondition
 from swarmpy.model.spec.container import Container, ContainerConfig, ContainerStatus
-from swarmpy.model.states import MountType
 from swarmpy.model.validate import validate_container
 from swarmpy.worker.executor.protocol import signal_number
 from swarmpy.worker.manager_connection import CALL_DEADLINE_S
@@ -130,7 +129,7 @@ async def remove(api: ContainerApi, ref: str, *, force: bool, volumes: bool = Fa
         container = await _end_restart(api, container)
     is_killed = bool(container.service_id and container.state.pid and force)
     if is_killed or (container.service_id and container.state.finished_at):
-        if not volumes and any(mount.type is MountType.VOLUME for mount in container.mounts):
+        if not volumes and container.volume_mounts:
             await api.containers.volume_catalog.retain_task_volumes(container.id)
         if is_killed:
             await stop_service_container(api, container, signal.SIGKILL)

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.container import HealthState
 from swarmpy.model.states import KeptFiles, Runtime, TaskState
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.task import TaskStatus
 from swarmpy.reasons import Reason
 from swarmpy.util.backoff import full_jitter_s
@@ -596,7 +596,7 @@ class TaskRunner:
         task = tracked.assignment
         if self._files.must_wait(tracked):
             return True
-        if task.local or tracked.status.state is not TaskState.READY or not writable_mounts(task.version.task):
+        if task.local or tracked.status.state is not TaskState.READY or not mounts_of(task.version.task).written:
             return False
         return any(
             other.is_withdrawn

@@ -9,8 +9,8 @@ from typing import Protocol
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.states import MountType
-from swarmpy.model.storage.mounts import local_mounts, normalize_source
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import normalize_source
 from swarmpy.model.storage.sent_directories import SentDirectory
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import iterate_cooperatively
@@ -92,8 +92,8 @@ class VolumeUsageReader:
 
 def written_volumes(task: Assignment, node: NodeInfoForTasks) -> set[str]:
     """Return the names of the volumes that hold a service replica's data. Empty if the task is not a replica."""
-    mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
-    return {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME}
+    local = mounts_of(task.version.task).local if task.slot and not task.local else ()
+    return {expand(record.volume, task, node) for record in local if record.volume}
 
 
 def sent_volumes(task: Assignment) -> list[tuple[str, SentDirectory]]:
@@ -104,9 +104,9 @@ def sent_volumes(task: Assignment) -> list[tuple[str, SentDirectory]]:
 
 def written_paths(task: Assignment, node: NodeInfoForTasks) -> set[str]:
     """Return the bind mount sources that a replica writes to; none if its templates are invalid, as it cannot run."""
-    mounts = local_mounts(task.version.task) if task.slot and not task.local else ()
+    local = mounts_of(task.version.task).local if task.slot and not task.local else ()
     try:
-        return {normalize_source(expand(mount.source, task, node)) for mount in mounts if mount.type is MountType.BIND}
+        return {normalize_source(expand(record.mount.source, task, node)) for record in local if not record.volume}
     except SwarmError:
         return set()
 
@@ -120,9 +120,8 @@ def _mount_sources(container: Container) -> Collection[str]:
 
 def _volume_names(task: Assignment, node: NodeInfoForTasks) -> Collection[str]:
     """Return the names of the volumes that a task asks for; none if its templates are invalid, as it cannot run."""
-    mounts = task.version.task.container.mounts
     try:
-        names = {expand(mount.source, task, node) for mount in mounts if mount.type is MountType.VOLUME} - {""}
+        names = {expand(volume, task, node) for volume in mounts_of(task.version.task).volumes} - {""}
         return names.union(name for name, _ in sent_volumes(task))
     except SwarmError:
         return ()

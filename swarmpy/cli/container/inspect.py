@@ -12,7 +12,6 @@ from swarmpy.cli.output.formats import show_objects
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.container import container_document
 from swarmpy.docker_json.container_summary import with_drivers
-from swarmpy.model.states import MountType
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -41,7 +40,7 @@ class ContainerInspector:
 
     async def inspect(self, client: Client, ref: str) -> dict[str, Any]:
         container = await client.containers.get(ref, size=self._size)
-        if not self._volumes and any(mount.type is MountType.VOLUME for mount in container.mounts):
+        if not self._volumes and container.volume_mounts:
             self._volumes = await client.volumes.list()
         if self._driver is None:
             self._driver = (await client.node.info()).description.storage_driver

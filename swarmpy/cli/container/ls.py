@@ -14,15 +14,9 @@ from swarmpy.cli.output.table import shorten
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.container_network import format_ports, network_names
 from swarmpy.docker_json.container_summary import container_summary
-from swarmpy.docker_json.filters import (
-    CONTAINER_FILTERS,
-    check_container_filters,
-    matches_container,
-    selects_stopped,
-)
+from swarmpy.docker_json.filters import CONTAINER_FILTERS, check_container_filters, matches_container, selects_stopped
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.model.spec.container import Container
-from swarmpy.model.states import MountType
 from swarmpy.registry.names import without_digest
 from swarmpy.util import units
 from swarmpy.util.ids import short_id
@@ -108,7 +102,7 @@ def container_row(container: Container, now: float, *, no_trunc: bool = False) -
         "Ports": format_ports(listed["Ports"]),
         "Labels": ",".join(f"{key}={value}" for key, value in listed["Labels"].items()),
         "Mounts": ",".join(mount.source or mount.target for mount in container.mounts),
-        "LocalVolumes": str(sum(mount.type is MountType.VOLUME for mount in container.mounts)),
+        "LocalVolumes": str(len(container.volume_mounts)),
         "Networks": ",".join(network_names(container)),
         "Size": "" if container.written_bytes is None else units.human_bytes(container.written_bytes),
         "Service": container.service,

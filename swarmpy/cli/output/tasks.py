@@ -32,7 +32,7 @@ from swarmpy.model.reports.task_waits import TaskWait, find_waits
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import TaskState, enum_name
-from swarmpy.model.storage.mounts import is_system_path, local_mounts, normalize_source
+from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired
 from swarmpy.model.workload.service import Service, version_id
@@ -136,14 +136,14 @@ class TaskListing:
         if service is None or node is None or not task.is_wanted:
             return ""
         if node.is_down:
-            if not (task.slot and (mounts := local_mounts(service.effective_spec.task))):
+            if not (task.slot and (mounts := service.mounts.local)):
                 return f"node {node.name} is down"
             reason = f"waits for node {node.name}, which has its data: the node is down"
             if service.spec.backup is not None:
                 reason += "; to restore it, see `swarmpy alert issues`"
-            paths = {normalize_source(mount.source) for mount in mounts if not is_system_path(mount.source)}
+            paths = {record.source for record in mounts if not is_system_path(record.source)}
             is_gathered = bool(gathering_mounts(service.effective_spec, paths))
-            if is_gathered or any(service.waits_for(mount, paths) for mount in mounts):
+            if is_gathered or service.holding_mounts(paths):
                 reason += f"; to start without that data, run `swarmpy service abandon-data {service.name}.{task.slot}`"
             return reason
         is_held = service.member_wait is not None and task.slot in service.member_wait.held

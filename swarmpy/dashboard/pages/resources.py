@@ -15,8 +15,8 @@ from swarmpy.model.networking.route_status import CertificateState, RouteListing
 from swarmpy.model.reports.stats import RouteStats
 from swarmpy.model.reports.urls import route_url
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup import BackupState
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import Service
 from swarmpy.parsing.routes import summarize_options
@@ -59,20 +59,16 @@ def _secret_names(spec: ServiceSpec) -> Iterator[str]:
     yield from (name for route in spec.routes for name in route.secret_names)
 
 
-def _volume_names(spec: ServiceSpec) -> Iterator[str]:
-    return (mount.source for mount in spec.task.container.mounts if mount.type is MountType.VOLUME and mount.source)
-
-
 def volume_users(mirror: ClusterMirror) -> dict[str, list[Service]]:
     """Map each named volume in a service spec to the services that mount it."""
-    return _users(mirror, _volume_names)
+    return _users(mirror, lambda spec: mounts_of(spec.task).volumes)
 
 
 def stack_volumes(mirror: ClusterMirror, services: Iterable[Service]) -> dict[str, set[str]]:
     """Map each named volume of these services to the names of the nodes on which their tasks have mounted it."""
     nodes: defaultdict[str, set[str]] = defaultdict(set)
     for service in services:
-        for name in _volume_names(service.effective_spec):
+        for name in service.mounts.volumes:
             nodes[name].update(
                 mirror.node_name(task.node_id) for task in mirror.tasks_of(service.id) if task.occupies_node
             )

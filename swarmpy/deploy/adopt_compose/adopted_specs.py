@@ -24,7 +24,6 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import DATABASE_LABEL
-from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.validate.names import check_alias
 
 if TYPE_CHECKING:
@@ -179,7 +178,7 @@ def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | 
         return not tag_digest and is_swarm_image(image.image)
     if deployed.spec.task.container.image != image.image or (tag_digest and service.pull_policy is PullPolicy.ALWAYS):
         return False
-    has_data = bool(writable_mounts(deployed.effective_spec.task))
+    has_data = bool(deployed.mounts.written)
     is_pinned = keeps_digest(image.named, service.pull_policy, has_data=has_data)
     return is_pinned or tag_digest in ("", image.tag_digest)
 

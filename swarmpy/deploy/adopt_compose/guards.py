@@ -12,10 +12,11 @@ from swarmpy.deploy.packing.project_files import printable
 from swarmpy.errors import Problem, precondition
 from swarmpy.model.deploys.adoption import Adoption, DockerObject, Survey, SurveyQuery
 from swarmpy.model.placement.shared_volumes import can_run_on
-from swarmpy.model.states import MountType, Runtime
+from swarmpy.model.states import Runtime
 from swarmpy.model.storage.engines import is_temporary
 from swarmpy.model.storage.image_volumes import volume_name
-from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.parsing.engine_paths import map_engine_path
 
 if TYPE_CHECKING:
@@ -24,7 +25,6 @@ if TYPE_CHECKING:
     from swarmpy.compose.order import StackService
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.cluster.node import Node
-    from swarmpy.model.spec.service_spec import Mount
     from swarmpy.model.workload.service import Service
 
 
@@ -46,27 +46,24 @@ def docker_names(volume: str, stack: str, projects: Sequence[str]) -> tuple[str,
     return tuple(dict.fromkeys((*(f"{project}_{key}" for project in projects if key != volume), volume)))
 
 
-def _written_path(mount: Mount) -> str:
+def _written_path(record: MountRecord) -> str:
     """Return the node's path that a mount writes to, directly or through a volume's `device`; empty if none."""
-    if mount.type is MountType.BIND:
-        path = mount.source
-    else:
-        path = mount.driver_options.get("device", "") if is_on_one_node(mount) else ""
+    path = record.mount.driver_options.get("device", "") if record.is_node_volume else record.path
     is_literal = path.startswith("/") and "{{" not in path and map_engine_path(path) is None
-    return normalize_path(path) if is_literal and not mount.read_only else ""
+    return normalize_path(path) if is_literal and not record.mount.read_only else ""
 
 
 def new_data(services: Sequence[StackService], existing: Sequence[Service]) -> Iterator[NewData]:
     """Yield the paths and volumes that these services mount, and no deployed service of their stack does."""
-    deployed = [mount for service in existing for mount in service.spec.task.container.mounts]
-    known = {"", *(mount.source for mount in deployed), *map(_written_path, deployed)}
+    deployed = [record for service in existing for record in mounts_of(service.spec.task).all]
+    known = {"", *(record.source for record in deployed), *map(_written_path, deployed)}
     for service in services:
-        for number, mount in enumerate(service.spec.task.container.mounts):
+        for number, record in enumerate(mounts_of(service.spec.task).all):
             field = f"task.container.mounts[{number}]"
-            if (path := _written_path(mount)) not in known:
+            if (path := _written_path(record)) not in known:
                 yield NewData(service, field, path=path)
-            elif is_on_one_node(mount) and not mount.driver_options and mount.source not in known:
-                yield NewData(service, field, volume=mount.source)
+            elif record.is_plain_volume and record.volume not in known:
+                yield NewData(service, field, volume=record.volume)
 
 
 def _anonymous_data(

@@ -19,13 +19,12 @@ from swarmpy.deploy.adopt_compose.guards import docker_names
 from swarmpy.deploy.packing.bind_mounts import BindMount, bind_mounts
 from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.model.deploys import adoption as model
-from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import DATABASE_STOP_S, find_engine, is_temporary
 from swarmpy.model.storage.image_volumes import can_keep_volumes, engine_volumes, volume_name
-from swarmpy.model.storage.mounts import is_on_one_node, normalize_path
+from swarmpy.model.storage.mount_records import Origin, describe_mount, has_disposable_data
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.registry.reference import is_same_reference
 
@@ -163,11 +162,11 @@ class _Planner:
         mounts = {normalize_path(mount.target): mount for mount in service.spec.task.container.mounts}
         for old in container.mounts:
             new, volume = mounts.get(old.target), self._project.volumes.get(old.volume)
-            is_unnamed = new is None or (new.type is MountType.VOLUME and not new.source)
+            is_unnamed = new is None or describe_mount(new).origin is Origin.ANONYMOUS
             is_written_bind = not old.read_only and old.source in self._project.paths
             if is_unnamed and volume is not None and volume.is_anonymous:
                 self._plan_anonymous(service, slot, old, volume)
-            elif new is not None and new.type is MountType.VOLUME and new.source:
+            elif new is not None and describe_mount(new).volume:
                 self._plan_named(new, old.volume, old.source)
             elif old.volume or (is_unnamed and is_written_bind):
                 self._plan.errors.append(
@@ -293,7 +292,7 @@ class _Planner:
         """
         stack, project = self._local.stack, self._project
         for new in (mount for service in self._local.services for mount in service.spec.task.container.mounts):
-            if new.type is MountType.VOLUME and new.source and new.source not in self._plan.copies:
+            if describe_mount(new).volume and new.source not in self._plan.copies:
                 names = docker_names(new.source, stack, [project.name])
                 if name := next((candidate for candidate in names if candidate in project.volumes), ""):
                     self._plan_named(new, name, "")
@@ -401,4 +400,4 @@ def _stop_timeout_s(spec: ServiceSpec) -> int:
 
 
 def _is_plain_volume(mount: Mount) -> bool:
-    return is_on_one_node(mount) and not mount.driver_options and "{{" not in mount.source
+    return describe_mount(mount).is_plain_volume and "{{" not in mount.source

@@ -40,7 +40,8 @@ from swarmpy.model.access.users import Role, is_granted
 from swarmpy.model.deploys import adoption as model
 from swarmpy.model.deploys.port_rules import adoption_labels
 from swarmpy.model.deploys.stack_deploy import DeployResult
-from swarmpy.model.states import Availability, MountType
+from swarmpy.model.states import Availability
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.util.aio.cancellation import race
 
 if TYPE_CHECKING:
@@ -106,8 +107,7 @@ class AdoptionRunner:
     async def _make_plan(self, client: Client, name: str, stored: model.Adoption | None) -> None:
         stack, services, node = self._request.name, self._request.desired.services, self._node
         local = await asyncio.to_thread(read_local_project, self._request)
-        mounts = [mount for service in services for mount in service.spec.task.container.mounts]
-        named = {mount.source for mount in mounts if mount.type is MountType.VOLUME and mount.source}
+        named = {volume for service in services for volume in mounts_of(service.spec.task).volumes}
         binds = [bind for service in services for bind in bind_mounts(service)]
         query = model.ProjectQuery(
             name,

@@ -18,7 +18,7 @@ from swarmpy.model.deploys.port_rules import adoption_labels
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
-from swarmpy.model.states import MountType
+from swarmpy.model.storage.mount_records import mounts_of
 
 _OVERLAY_OPTION_PREFIX: Final = "com.docker.network.driver.overlay."
 """The prefix of network options that Docker adds by itself."""
@@ -147,8 +147,7 @@ def _secret_names(spec: ServiceSpec) -> Set[str]:
 
 def _local_volume_names(spec: ServiceSpec) -> Set[str]:
     """Return a service's named volumes whose data is on the Docker nodes rather than on shared storage."""
-    mounts = (mount for mount in spec.task.container.mounts if mount.type is MountType.VOLUME)
-    return {mount.source for mount in mounts if mount.source and not mount.driver_options}
+    return {volume for volume, record in mounts_of(spec.task).volumes.items() if not record.mount.driver_options}
 
 
 def _node_name(node: Document) -> str:

@@ -31,6 +31,7 @@ from swarmpy.model.spec.payloads import archive_digest, mounted_files
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState
 from swarmpy.model.storage.host_paths import PathLocations
+from swarmpy.model.storage.mount_records import Origin, mounts_of
 from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.validate.names import MAX_DATA_NAME
 from swarmpy.model.workload.service import Service
@@ -117,14 +118,11 @@ class Deployed(NamedTuple):
     tasks: Sequence[Task] = ()
 
     def bind_at(self, target: str) -> Mount | None:
-        mounts = self.service.spec.task.container.mounts if self.service else ()
-        return next(
-            (mount for mount in mounts if mount.type is MountType.BIND and normalize_path(mount.target) == target), None
-        )
+        records = mounts_of(self.service.spec.task).all if self.service else ()
+        return next((old.mount for old in records if old.origin is Origin.NODE and old.target == target), None)
 
     def binds(self, source: str) -> bool:
-        mounts = self.service.spec.task.container.mounts if self.service else ()
-        return any(mount.type is MountType.BIND and normalize_path(mount.source) == source for mount in mounts)
+        return self.service is not None and source in mounts_of(self.service.spec.task).binds
 
     def has_archive(self, name: str) -> bool:
         secrets = self.service.spec.task.container.secrets if self.service else ()

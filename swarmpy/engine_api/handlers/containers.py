@@ -62,8 +62,7 @@ async def inspect(call: ApiCall) -> web.Response:
     node = call.client if task is None else call.client.on_node(task.task.node_id)
     if container_ids.refers_to_task(ref, container):
         raise ApiError(404, f"No such container: {ref}")
-    has_volumes = any(mount.type is MountType.VOLUME for mount in container.mounts)
-    volumes = await _visible_volumes(node.volumes) if has_volumes else ()
+    volumes = await _visible_volumes(node.volumes) if container.volume_mounts else ()
     mountpoints = {volume.name: volume.mountpoint for volume in volumes}
     document = to_docker_container(container_document(with_drivers(container, volumes), mountpoints), container)
     if task is None and not container.config.task.container.hostname and network_mode(container) == HOST:

@@ -16,7 +16,7 @@ from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 from swarmpy.model.states import UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.backup_scope import has_data_to_save, is_excluded, saved_mounts
-from swarmpy.model.storage.mounts import local_mounts, node_directory
+from swarmpy.model.storage.mount_records import Locality, mounts_of
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.validate.at_most_one import check_at_most_one
 from swarmpy.model.validate.backup import check_backup
@@ -69,7 +69,7 @@ def _losses(before: ServiceSpec, spec: ServiceSpec, by_admin: bool) -> Iterator[
             yield f"new backups are kept for only {shorter}; the existing ones keep their retention of {longer}"
     was, now = (version.task.placement.volume_affinity for version in (before, spec))
     is_required = now is VolumeAffinity.REQUIRE or (not now and new is not None)
-    if was is VolumeAffinity.REQUIRE and not is_required and local_mounts(spec.task):
+    if was is VolumeAffinity.REQUIRE and not is_required and mounts_of(spec.task).local:
         yield "its volume affinity is no longer require, so a replica may start without its data: see --volume-affinity"
 
 
@@ -81,10 +81,10 @@ def _hazards(spec: ServiceSpec) -> Iterator[str]:
             f"backups are kept for {format_keep(policy.keep_s)}, which is less than the time between two, so only the "
             "newest three remain: keep them longer, such as 180d for six months"
         )
-    for mount in local_mounts(spec.task):
-        if mount.driver_options and not node_directory(mount) and not is_excluded(policy.exclude, spec, mount):
+    for record in mounts_of(spec.task).local:
+        if record.locality is Locality.DEVICE and not is_excluded(policy.exclude, spec, record):
             yield (
-                f"{mount.source} is not backed up, because it mounts a device: mount that on the node and use its "
+                f"{record.source} is not backed up, because it mounts a device: mount that on the node and use its "
                 "directory, or exclude the volume"
             )
     covered = saved_mounts(spec)

@@ -7,14 +7,20 @@ from __future__ import annotations
 
 from swarmpy.model.placement.shared_volumes import peak_tasks
 from swarmpy.model.spec.secret_variables import secret_variables
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
-from swarmpy.model.states import MountType, VolumeAffinity
-from swarmpy.model.storage.image_volumes import is_replica_volume, is_sent_volume
-from swarmpy.model.storage.mounts import is_per_slot, is_per_task, local_mounts, normalize_path, writable_mounts
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mount_records import (
+    MountRecord,
+    Origin,
+    Sharing,
+    describe_mount,
+    has_disposable_data,
+    mounts_of,
+)
 
 
-def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
+def exclusive_mounts(spec: ServiceSpec) -> list[MountRecord]:
     """Return the mounts that only one of the service's tasks writes to, so that a second writer could corrupt them.
 
     Jobs and services with the volume affinity `none` have none.
@@ -23,18 +29,18 @@ def exclusive_mounts(spec: ServiceSpec) -> list[Mount]:
         return []
     is_alone = spec.mode.kind.is_global or peak_tasks(spec) <= 1
     return [
-        mount
-        for mount in writable_mounts(spec.task)
-        if (is_alone or is_per_slot(mount) or is_replica_volume(mount))
-        and not is_per_task(mount)
-        and not is_sent_volume(mount)
+        record
+        for record in mounts_of(spec.task).written
+        if record.sharing is not Sharing.TASK and record.origin is not Origin.PROJECT
+        if is_alone or record.is_slot_volume or record.sharing is Sharing.REPLICA
     ]
 
 
 def contested_mounts(old: ServiceSpec, new: ServiceSpec) -> list[Mount]:
     """Return the old service's single-writer mounts (`exclusive_mounts`) to which the new service writes as well."""
-    written = () if new.mode.kind.is_job else [written.source for written in writable_mounts(new.task)]
-    return [mount for mount in exclusive_mounts(old) if mount.source in written and not is_per_service(mount)]
+    written = () if new.mode.kind.is_job else [record.source for record in mounts_of(new.task).written]
+    contested = (record.mount for record in exclusive_mounts(old) if record.source in written)
+    return [mount for mount in contested if not is_per_service(mount)]
 
 
 def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_file: bool) -> bool:
@@ -45,10 +51,9 @@ def is_taken_over(mount: Mount, old: ServiceSpec, new: ServiceSpec, *, is_same_f
     Args:
         is_same_file: the old service has disappeared from the stack file that declares the new service.
     """
-    is_same_use = has_same_command(old, new) and any(
-        other.source == mount.source and is_same_path(other, mount) for other in new.task.container.mounts
-    )
-    if mount.type is MountType.VOLUME:
+    record, uses = describe_mount(mount), [(other.source, other.target) for other in mounts_of(new.task).all]
+    is_same_use = has_same_command(old, new) and (record.source, record.target) in uses
+    if record.volume:
         return is_same_file or is_same_use
     return is_same_use and has_same_image(old, new)
 
@@ -57,7 +62,7 @@ def twin_volume(old: ServiceSpec, new: ServiceSpec) -> str:
     """Return a volume that both services write to, if they also have the same image, command and environment."""
     if not has_same_image(old, new) or _environment(old) != _environment(new):
         return ""
-    volumes = (mount for mount in contested_mounts(old, new) if mount.type is MountType.VOLUME)
+    volumes = (mount for mount in contested_mounts(old, new) if describe_mount(mount).volume)
     return next((mount.source for mount in volumes if is_taken_over(mount, old, new, is_same_file=False)), "")
 
 
@@ -82,31 +87,15 @@ def _environment(spec: ServiceSpec) -> tuple[set[str], dict[str, str]]:
     return set(container.env), {name: reference.source for name, reference in secret_variables(container).items()}
 
 
-def stack_volumes(spec: ServiceSpec) -> list[Mount]:
-    """Return the mounts of local volumes whose names start with the stack's name. Renaming the stack replaces them."""
-    stack = spec.labels.get(STACK_LABEL)
-    return [
-        mount
-        for mount in local_mounts(spec.task)
-        if mount.source.startswith(f"{stack}_") and STACK_LABEL in mount.labels and not mount.driver_options
-    ]
-
-
-def kept_volumes(spec: ServiceSpec) -> list[Mount]:
+def kept_volumes(spec: ServiceSpec) -> list[MountRecord]:
     """Return the service's mounts of local volumes whose data must not be left behind without the user's consent."""
-    if spec.task.placement.volume_affinity is VolumeAffinity.PREFER:
-        return []
-    exclusive = exclusive_mounts(spec)
-    return [mount for mount in local_mounts(spec.task) if mount.type is MountType.VOLUME and mount in exclusive]
+    exclusive = () if has_disposable_data(spec) else exclusive_mounts(spec)
+    return [record for record in exclusive if record.volume and record.exemption is None]
 
 
 def is_per_service(mount: Mount) -> bool:
     """Return whether a mount's source has a placeholder that gives each service a separate source."""
     return ".Service." in mount.source
-
-
-def is_same_path(first: Mount, other: Mount) -> bool:
-    return normalize_path(first.target) == normalize_path(other.target)
 
 
 def has_same_command(spec: ServiceSpec, other: ServiceSpec) -> bool:

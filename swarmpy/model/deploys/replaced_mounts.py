@@ -18,10 +18,17 @@ from swarmpy.model.deploys.renames import is_per_service
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.states import MountType, VolumeAffinity, enum_name
+from swarmpy.model.states import enum_name
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import image_volume_name
-from swarmpy.model.storage.mounts import is_per_task, node_directory, normalize_path, writable_mounts
+from swarmpy.model.storage.mount_records import (
+    MountRecord,
+    Origin,
+    Sharing,
+    describe_mount,
+    has_disposable_data,
+    mounts_of,
+)
 from swarmpy.model.storage.sent_directories import merged_volumes
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
@@ -48,14 +55,13 @@ def storage_by_target(spec: ServiceSpec, service_id: str = "") -> dict[str, Stor
     Files that are merged into a volume count as that volume.
     """
     container, found = spec.task.container, {}
-    for number, mount in enumerate(container.mounts):
-        target, named = normalize_path(mount.target), mount
-        if mount.type is MountType.VOLUME and not mount.source:
+    for number, record in enumerate(mounts_of(spec.task).all):
+        target, mount = record.target, record.mount
+        if record.origin is Origin.ANONYMOUS:
             stack = spec.labels.get(STACK_LABEL, "")
-            named = replace(mount, source=image_volume_name(spec, target, service_id), labels={STACK_LABEL: stack})
-        found[target] = Storage(
-            target, named, mount.read_only, f"task.container.mounts[{number}]", _identity(spec, named)
-        )
+            mount = replace(mount, source=image_volume_name(spec, target, service_id), labels={STACK_LABEL: stack})
+        field = f"task.container.mounts[{number}]"
+        found[target] = Storage(target, mount, mount.read_only, field, _identity(spec, describe_mount(mount)))
     for target, parts in archives(container).items():
         field = f"task.container.secrets[{container.secrets.index(parts[0])}]"
         if target not in merged_volumes(container):
@@ -74,39 +80,35 @@ def replaced_mounts(before: ServiceSpec, spec: ServiceSpec, service_id: str = ""
     unchanged = {path for path, new in storage.items() if path in earlier and earlier[path].identity == new.identity}
     changed = {path: new for path, new in storage.items() if path not in unchanged}
     moved = {new.identity for new in changed.values()}
-    written = [] if before.mode.kind.is_job else writable_mounts(before.task)
-    for old in before.task.container.mounts:
-        target = PurePosixPath(normalize_path(old.target))
+    for old in mounts_of(before.task).all:
+        target = PurePosixPath(old.target)
         covering = next((path for path in map(str, (target, *target.parents)) if path in storage), "")
         new = changed.get(covering)
-        if new is None or not old.source or is_per_task(old) or _identity(before, old) in moved:
+        if new is None or old.sharing is Sharing.TASK or _identity(before, old) in moved:
             continue
         # Readers and jobs follow the service that owns the data, except when a moved file changes what they mount.
-        is_follower = old.type is MountType.VOLUME and new.is_from_project
-        if (old in written or is_follower) and not _is_deliberate(before, old, new):
-            yield old, new
+        is_follower = bool(old.volume) and new.is_from_project
+        is_owner = old.is_written and not before.mode.kind.is_job
+        if (is_owner or is_follower) and not _is_deliberate(before, old, new):
+            yield old.mount, new
 
 
-def has_disposable_data(spec: ServiceSpec) -> bool:
-    return spec.task.placement.volume_affinity in (VolumeAffinity.PREFER, VolumeAffinity.NONE)
-
-
-def _is_deliberate(before: ServiceSpec, old: Mount, new: Storage) -> bool:
+def _is_deliberate(before: ServiceSpec, old: MountRecord, new: Storage) -> bool:
     if new.mount is None:
-        is_undeclared = PROJECT_PATH_LABEL in old.labels or old in legacy_volumes(before).values()
-        return new.read_only and not old.read_only and (old.type is MountType.BIND or is_undeclared)
-    if new.mount.type is not MountType.VOLUME or node_directory(new.mount):
+        is_undeclared = PROJECT_PATH_LABEL in old.mount.labels or old.mount in legacy_volumes(before).values()
+        return new.read_only and old.is_written and (old.origin is Origin.NODE or is_undeclared)
+    if not (record := describe_mount(new.mount)).volume or record.path:
         return is_scratch(new.target)
-    if new.mount.source == old.source and not is_per_service(old):
+    if new.mount.source == old.volume and not is_per_service(old.mount):
         return not new.is_from_project  # the file names another subpath
     is_own = new.mount.source.startswith(f"{before.labels.get(STACK_LABEL)}_") and STACK_LABEL in new.mount.labels
     is_own |= STACK_LABEL not in before.labels  # outside a stack, no volume is declared as external
     return not is_own or bool(new.mount.driver or new.mount.driver_options)
 
 
-def _identity(spec: ServiceSpec, mount: Mount) -> tuple[object, ...]:
-    owner = spec.name if is_per_service(mount) else ""
-    return mount.type, normalize_path(mount.source), node_directory(mount), mount.options.get("subpath", ""), owner
+def _identity(spec: ServiceSpec, record: MountRecord) -> tuple[object, ...]:
+    owner = spec.name if is_per_service(record.mount) else ""
+    return record.volume, record.path, record.mount.options.get("subpath", ""), owner
 
 
 def keeping_edit(stack: str, mount: Mount) -> str:
@@ -119,18 +121,17 @@ def keeping_edit(stack: str, mount: Mount) -> str:
         fields = f"type={enum_name(mount.type)},src={mount.source},dst={mount.target}"
         flag = f"--mount-add {shlex.quote(fields + (f',volume-subpath={subpath}' if subpath else ''))}"
         return f"use `{flag}`{', with its earlier driver and options' if mount.driver or mount.driver_options else ''}"
-    key = mount.source
-    if mount.type is MountType.VOLUME:
-        key = "-".join(re.findall(r"\w+", mount.source.removeprefix(f"{stack}_")))
+    record = describe_mount(mount)
+    key = "-".join(re.findall(r"\w+", mount.source.removeprefix(f"{stack}_"))) if record.volume else mount.source
     entry = f"{key}:{mount.target}{':ro' if mount.read_only else ''}"
-    if mount.type is not MountType.VOLUME:
+    if not record.volume:
         return f"write `- {entry}`"
     if subpath := mount.options.get("subpath"):
         keys = f"source: {key}, target: {mount.target}{', read_only: true' if mount.read_only else ''}"
         entry = f"{{type: volume, {keys}, volume: {{subpath: '{subpath}'}}}}"
     name = f"'{mount.source}'" if "{{" in mount.source else mount.source
     declaration, driver = f"name: {name}", ""
-    if node_directory(mount):  # other options may contain a password
+    if record.path:  # other options may contain a password
         declaration += f", driver_opts: {json.dumps(mount.driver_options, sort_keys=True)}"
     elif mount.driver or mount.driver_options:
         driver = ", with its earlier driver and options"

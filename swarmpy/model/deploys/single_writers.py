@@ -6,11 +6,10 @@ from collections.abc import Collection
 
 from msgspec.structs import replace
 
-from swarmpy.model.deploys.replaced_mounts import has_disposable_data
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind, UpdateOrder
-from swarmpy.model.storage.engines import database_mounts
-from swarmpy.model.storage.mounts import is_on_one_node, is_single_replica, local_mounts, normalize_source
+from swarmpy.model.storage.mount_records import database_mounts, has_disposable_data, mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.workload.update_defaults import is_database
 
 
@@ -26,10 +25,8 @@ def has_remote_database(spec: ServiceSpec, remote: Collection[str] = ()) -> bool
     Args:
         remote: the sources that look local in the spec, but that a node has found on a file server.
     """
-    mounts, local = database_mounts(spec, with_remote=True) if is_single_database(spec) else [], local_mounts(spec.task)
-    return bool(mounts) and all(
-        normalize_source(mount.source) in remote if mount in local else not is_on_one_node(mount) for mount in mounts
-    )
+    records = database_mounts(mounts_of(spec.task).written) if is_single_database(spec) else []
+    return bool(records) and all(record.is_remote or record.source in remote for record in records)
 
 
 def with_one_writer(spec: ServiceSpec) -> ServiceSpec:

@@ -24,7 +24,8 @@ from swarmpy.model.placement.shared_volumes import (
     writes_to,
 )
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
-from swarmpy.model.storage.mounts import is_single_replica, local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import source_label
 
 
@@ -183,7 +184,7 @@ def data_nodes(
     specs: Sequence[ServiceSpec], nodes: Iterable[Node], placed: Mapping[str, Collection[str]]
 ) -> list[Node]:
     """Return the nodes that hold the services' data, in order of name. See `obstacles` for `placed`."""
-    readers = {spec.name for spec in specs if not local_mounts(spec.task)}
+    readers = {spec.name for spec in specs if not mounts_of(spec.task).local}
     node_ids = {node_id for name, found in placed.items() if name not in readers for node_id in found}
     return sorted((node for node in nodes if node.id in node_ids), key=lambda node: node.name)
 

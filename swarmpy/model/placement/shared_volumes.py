@@ -23,18 +23,10 @@ from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import explain_missing_capabilities, needed_capabilities
-from swarmpy.model.spec.service_spec import Mount, Resources, ServiceSpec, TaskSpec
-from swarmpy.model.states import ModeKind, MountType, TaskState, VolumeAffinity
-from swarmpy.model.storage.engines import is_disposable_directory, is_scratch
-from swarmpy.model.storage.image_volumes import is_replica_volume
-from swarmpy.model.storage.mounts import (
-    is_on_one_node,
-    is_single_replica,
-    is_system_path,
-    local_mounts,
-    normalize_path,
-    normalize_source,
-)
+from swarmpy.model.spec.service_spec import Resources, ServiceSpec
+from swarmpy.model.states import ModeKind, TaskState, VolumeAffinity
+from swarmpy.model.storage.mount_records import MountRecord, Sharing, mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.update_defaults import occupies_node_ports
@@ -70,27 +62,9 @@ class SharingServices:
     volumes: tuple[str, ...]
 
 
-def shareable_mounts(task: TaskSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
-    """Return a task's mounts of local volumes that other services could share, by volume name, even if read-only.
-
-    A name with a placeholder expands to a separate volume for each slot, node or task, so it is not shared.
-    """
-    if task.placement.volume_affinity is VolumeAffinity.NONE:
-        return {}
-    mounts = (
-        mount
-        for mount in task.container.mounts
-        if (normalize_source(mount.source) in directories if mount.type is MountType.BIND else is_on_one_node(mount))
-        and "{{" not in mount.source
-        and not is_replica_volume(mount)
-    )
-    by_writability = sorted(mounts, key=lambda mount: not mount.read_only)  # a volume's writable mount wins
-    return {normalize_source(mount.source): mount for mount in by_writability}
-
-
 def shareable_volumes(spec: ServiceSpec, directories: Collection[str] = ()) -> tuple[str, ...]:
     """Return the names of the volumes that could tie a service to another service's node; none for a global service."""
-    return () if spec.mode.kind.is_global else tuple(shareable_mounts(spec.task, directories))
+    return () if spec.mode.kind.is_global else tuple(mounts_of(spec.task).shareable_with(directories))
 
 
 def asks_to_spread(spec: ServiceSpec) -> bool:
@@ -100,7 +74,7 @@ def asks_to_spread(spec: ServiceSpec) -> bool:
         placement.volume_affinity in (VolumeAffinity.NONE, VolumeAffinity.PREFER)
         or bool(placement.max_replicas or placement.preferences)
         or avoids(spec, spec)
-        or any(".Task.Slot" in mount.source for mount in local_mounts(spec.task) if holds_data(mount))
+        or any(record.sharing is Sharing.SLOT and not record.is_disposable for record in mounts_of(spec.task).local)
     )
 
 
@@ -114,34 +88,22 @@ def may_run_apart(spec: ServiceSpec, group: Iterable[ServiceSpec], nodes: Collec
 
 def writes_to(spec: ServiceSpec, source: str) -> bool:
     """Return whether a service writes to a volume or path that other services can share."""
-    mount = None if spec.mode.kind.is_global else shareable_mounts(spec.task, (source,)).get(source)
-    return mount is not None and not mount.read_only
+    record = None if spec.mode.kind.is_global else mounts_of(spec.task).shareable.get(source)
+    return record is not None and not record.mount.read_only
 
 
-def holds_data(mount: Mount) -> bool:
-    """Return False for a mount of logs, caches or a system path, which lets one service's replicas spread."""
-    target = normalize_path(mount.target)
-    is_system = mount.type is MountType.BIND and is_system_path(normalize_source(mount.source))
-    return not is_system and not is_scratch(target) and not is_disposable_directory(f"{target}/")
-
-
-def common_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, Mount]:
+def common_mounts(spec: ServiceSpec, directories: Collection[str]) -> dict[str, MountRecord]:
     """Return, by source, the local mounts whose data several replicas write to and expect to see alike."""
     if spec.mode.kind.is_global or is_single_replica(spec):
         return {}
-    written = [mount for mount in local_mounts(spec.task) if holds_data(mount)]
-    sources = {normalize_source(mount.source): mount for mount in written}
-    shareable = shareable_mounts(spec.task, directories) if sources and not asks_to_spread(spec) else {}
-    return {source: mount for source, mount in sources.items() if source in shareable}
+    sources = {record.source: record for record in mounts_of(spec.task).followed if not record.is_disposable}
+    shareable = mounts_of(spec.task).shareable_with(directories) if sources and not asks_to_spread(spec) else {}
+    return {source: record for source, record in sources.items() if source in shareable}
 
 
-def gathering_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, Mount]:
+def gathering_mounts(spec: ServiceSpec, directories: Collection[str] = ()) -> dict[str, MountRecord]:
     """Return the `common_mounts` that keep a service's replicas on one node, unless they are spread already."""
     return {} if occupies_node_ports(spec) else common_mounts(spec, directories)
-
-
-def bind_sources(task: TaskSpec) -> set[str]:
-    return {normalize_source(mount.source) for mount in task.container.mounts if mount.type is MountType.BIND}
 
 
 def are_nested(source: str, other: str) -> bool:
@@ -170,11 +132,11 @@ def split_volumes(spec: ServiceSpec, other: ServiceSpec, nodes: Collection[Node]
     """Return the volumes with data that two services mean to share, but cannot because of their constraints."""
     if any(one.mode.kind.is_global or asks_to_spread(one) for one in (spec, other)):
         return []
-    own, others = shareable_mounts(spec.task), shareable_mounts(other.task)
+    own, others = mounts_of(spec.task).shareable_with(), mounts_of(other.task).shareable_with()
     volumes = [
         volume
         for volume in sorted(own.keys() & others.keys())
-        if any(holds_data(mount) and not mount.read_only for mount in (own[volume], others[volume]))
+        if any(record.is_written and not record.is_disposable for record in (own[volume], others[volume]))
     ]
     return volumes if volumes and are_kept_apart(spec, other, nodes) else []
 
@@ -196,9 +158,9 @@ def gathering_note(spec: ServiceSpec, source: str) -> str:
     )
 
 
-def separate_data_edit(mount: Mount) -> str:
+def separate_data_edit(record: MountRecord) -> str:
     """Return the edit that gives each replica its own data in place of a common mount."""
-    name = "NAME" if mount.type is MountType.BIND else mount.source
+    name = record.volume or "NAME"
     return (
         f"run one replica, or give each its own volume, named `{name}-{{{{.Task.Slot}}}}`, or its own node, with "
         "`max_replicas_per_node: 1` (--replicas-max-per-node)"
@@ -208,10 +170,10 @@ def separate_data_edit(mount: Mount) -> str:
 def shared_files_hint(spec: ServiceSpec) -> str:
     """Return advice for replicas that exit, perhaps because another one has locked their files; empty if none can."""
     mounts = gathering_mounts(spec, listed_in(spec, LOCAL_PATHS_LABEL)) if peak_tasks(spec) > 1 else {}
-    for source, mount in mounts.items():
+    for source, record in mounts.items():
         return (
             f"the replicas of {spec.name} write to the same files in {source_label(source)}, and if the program needs "
-            f"them to itself, {separate_data_edit(mount)}"
+            f"them to itself, {separate_data_edit(record)}"
         )
     return ""
 

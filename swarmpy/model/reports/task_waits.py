@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.storage.mounts import local_mounts
 from swarmpy.model.workload.absence import JOB_WAIT_S, NETWORK_WAIT_S, FateDecision, SlotData, TaskFate, rule_on_task
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
@@ -71,7 +70,7 @@ def find_waits(
     if not silent:
         return []
     latest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at) if task.is_wanted}
-    is_tied = any(map(service.waits_for, local_mounts(service.effective_spec.task)))
+    is_tied = bool(service.holding_mounts())
     waits = []
     for task, node in sorted(silent, key=lambda pair: pair[0].slot_id):
         data = SlotData.REQUIRED if (has_data(task) if has_data else is_tied) else SlotData.NONE

@@ -11,6 +11,7 @@ from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.networking.network import CONTAINER
 from swarmpy.model.spec.service_spec import Healthcheck, Mount, NetworkAttachment, TaskSpec
+from swarmpy.model.states import MountType
 
 
 class ContainerStatus(enum.IntEnum):
@@ -222,6 +223,10 @@ class Container(Model, frozen=True):
     inherited: InheritedConfig = InheritedConfig()
     gateway: str = ""
     hostname: str = ""
+
+    @property
+    def volume_mounts(self) -> list[Mount]:
+        return [mount for mount in self.mounts if mount.type is MountType.VOLUME]
 
     @property
     def is_left_over(self) -> bool:

@@ -24,10 +24,10 @@ from fnmatch import fnmatchcase
 from typing import Final
 
 from swarmpy.model.spec.payloads import writable_archives
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
-from swarmpy.model.storage.engines import database_mounts
-from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
-from swarmpy.model.storage.mounts import is_system_path, local_mounts, node_directory, normalize_path, normalize_source
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.image_volumes import volume_name
+from swarmpy.model.storage.mount_records import MountRecord, Origin, database_mounts, mounts_of
+from swarmpy.model.storage.mounts import is_system_path, normalize_path
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
 ANY_DEPTH: Final = "**"
@@ -56,61 +56,52 @@ def overlaps(mounted: str, directory: str) -> bool:
     return is_above or mounted.startswith(f"{directory}/")
 
 
-def data_mounts(spec: ServiceSpec) -> list[Mount]:
-    """Return the mounts that backups can cover, judging by the spec alone: local volumes, and directories with data."""
-    return [
-        mount
-        for mount in local_mounts(spec.task)
-        if (not is_system_path(path) if (path := node_directory(mount)) else not mount.driver_options)
-    ]
-
-
 def has_data_to_save(spec: ServiceSpec) -> bool:
     """Return whether a backup policy could cover anything. A sent directory gets its volume only once it has data."""
-    return bool(data_mounts(spec) or writable_archives(spec.task.container))
+    return bool(mounts_of(spec.task).backed_up or writable_archives(spec.task.container))
 
 
-def saved_mounts(spec: ServiceSpec) -> list[Mount]:
-    """Return the `data_mounts` that the service's backup policy does not exclude."""
+def saved_mounts(spec: ServiceSpec) -> list[MountRecord]:
+    """Return the mounts that backups can cover, and that the service's backup policy does not exclude."""
     entries = spec.backup.exclude if spec.backup else ()
-    return [mount for mount in data_mounts(spec) if not is_excluded(entries, spec, mount)]
+    return [record for record in mounts_of(spec.task).backed_up if not is_excluded(entries, spec, record)]
 
 
-def dumped_mounts(spec: ServiceSpec) -> list[Mount]:
+def dumped_mounts(spec: ServiceSpec) -> list[MountRecord]:
     """Return the mounts that a dump would stand for: the named volume or, without one, the database's directory."""
-    mounts = [mount for mount in saved_mounts(spec) if not is_image_volume(mount)]
-    volumes = [mount for mount in mounts if not node_directory(mount)]
-    return volumes or [mount for mount in mounts if mount in database_mounts(spec)] or mounts
+    declared = [record for record in saved_mounts(spec) if record.origin in (Origin.VOLUME, Origin.NODE)]
+    volumes, databases = [record for record in declared if not record.path], database_mounts(mounts_of(spec.task).local)
+    return volumes or [record for record in declared if record in databases] or declared
 
 
-def names_mount(entry: str, spec: ServiceSpec, mount: Mount) -> bool:
+def names_mount(entry: str, spec: ServiceSpec, record: MountRecord) -> bool:
     """Return whether an entry is a mount's target, or its source as a stack file or a flag gives it."""
     if entry.startswith("/"):
-        return normalize_path(entry) in (normalize_path(mount.target), node_directory(mount))
-    stack, project_path = spec.labels.get(STACK_LABEL, ""), mount.labels.get(PROJECT_PATH_LABEL)
-    is_project_path = project_path and posixpath.normpath(entry) == _joined(project_path, mount)
-    return normalize_source(mount.source) in (entry, f"{stack}_{entry}") or bool(is_project_path)
+        return normalize_path(entry) in (record.target, record.path)
+    stack, project_path = spec.labels.get(STACK_LABEL, ""), record.mount.labels.get(PROJECT_PATH_LABEL)
+    is_project_path = project_path and posixpath.normpath(entry) == _joined(project_path, record)
+    return record.source in (entry, f"{stack}_{entry}") or bool(is_project_path)
 
 
-def is_excluded(entries: Collection[str], spec: ServiceSpec, mount: Mount) -> bool:
+def is_excluded(entries: Collection[str], spec: ServiceSpec, record: MountRecord) -> bool:
     """Return whether an entry names a mount, or a directory of the container above it."""
-    target = _parts(normalize_path(mount.target))
+    target = _parts(record.target)
     absolute = (entry for entry in entries if entry.startswith("/") and not _names_any_source(entry, spec))
-    return any(names_mount(entry, spec, mount) for entry in entries) or any(
+    return any(names_mount(entry, spec, record) for entry in entries) or any(
         () in _remainders(_parts(entry), target) for entry in absolute
     )
 
 
-def excluded_patterns(entries: Collection[str], spec: ServiceSpec, mount: Mount) -> tuple[str, ...]:
+def excluded_patterns(entries: Collection[str], spec: ServiceSpec, record: MountRecord) -> tuple[str, ...]:
     """Return the patterns of the files to leave out of a mount, relative to the root of its volume or directory."""
-    below, patterns = _parts(mount.options.get("subpath", "")), set[tuple[str, ...]]()
+    below, patterns = _parts(record.mount.options.get("subpath", "")), set[tuple[str, ...]]()
     for entry in entries:
-        if any(names_mount(entry, spec, other) for other in spec.task.container.mounts):
+        if any(names_mount(entry, spec, other) for other in mounts_of(spec.task).all):
             continue
         if entry.startswith("/"):
-            roots: tuple[str, ...] = (normalize_path(mount.target), node_directory(mount))
+            roots: tuple[str, ...] = (record.target, record.path)
         elif entry.startswith(("./", "../")):
-            roots = (_joined(path, mount),) if (path := mount.labels.get(PROJECT_PATH_LABEL)) else ()
+            roots = (_joined(path, record),) if (path := record.mount.labels.get(PROJECT_PATH_LABEL)) else ()
         else:
             patterns.add((ANY_DEPTH, *_parts(entry)))
             continue
@@ -149,8 +140,8 @@ def _parts(path: str) -> tuple[str, ...]:
 
 
 def _names_any_source(entry: str, spec: ServiceSpec) -> bool:
-    return any(node_directory(mount) == normalize_path(entry) for mount in spec.task.container.mounts)
+    return any(record.path == normalize_path(entry) for record in mounts_of(spec.task).all)
 
 
-def _joined(project_path: str, mount: Mount) -> str:
-    return posixpath.normpath(posixpath.join(project_path, mount.options.get("subpath", "")))
+def _joined(project_path: str, record: MountRecord) -> str:
+    return posixpath.normpath(posixpath.join(project_path, record.mount.options.get("subpath", "")))

@@ -16,9 +16,8 @@ import shlex
 from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
-from swarmpy.model.spec.service_spec import IMAGE_LABEL, ContainerSpec, Mount, ServiceSpec
+from swarmpy.model.spec.service_spec import IMAGE_LABEL, ContainerSpec, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
-from swarmpy.model.storage.mounts import is_system_path, local_mounts, writable_mounts
 
 DATABASE_LABEL: Final = "swarmpy.image.database"
 """The service label that marks a built image as based on a database image. `database_base` computes its value."""
@@ -101,14 +100,6 @@ def is_temporary(path: str) -> bool:
 def is_scratch(path: str) -> bool:
     """Return whether a container path is a well-known place for temporary files, caches or logs."""
     return f"{path}/".startswith(_SCRATCH_PATHS)
-
-
-def database_mounts(spec: ServiceSpec, *, with_remote: bool = False) -> list[Mount]:
-    """Return the local mounts that probably have a database server's data, rather than its settings or its dumps."""
-    mounts = (writable_mounts if with_remote else local_mounts)(spec.task)
-    mounts = [mount for mount in mounts if not is_system_path(mount.source)]
-    mounts = [mount for mount in mounts if not is_scratch(mount.target) and not mount.target.startswith(SETTINGS_PATHS)]
-    return [mount for mount in mounts if f"{mount.target}/".startswith(DATABASE_PATHS)] or mounts
 
 
 def is_disposable_directory(directory: str) -> bool:

@@ -46,7 +46,8 @@ class Origin(enum.Enum):
     IMAGE = enum.auto()  # see `image_volumes.py`
     PROJECT = enum.auto()  # see `sent_directories.py`
     NODE = enum.auto()  # a bind mount
-    ANONYMOUS = enum.auto()  # a volume without a name, or a tmpfs mount
+    ANONYMOUS = enum.auto()  # a volume without a name
+    TMPFS = enum.auto()
 
 
 class Locality(enum.Enum):
@@ -81,7 +82,6 @@ class Exemption(enum.StrEnum):
     UNCONFIRMED = "no node has found it on its own disk"
 
 
-_ON_DISK: Final = (Locality.STATE, Locality.NODE_PATH, Locality.DEVICE)
 _REMOTE: Final = (Locality.FILE_SERVER, Locality.PLUGIN)
 _SHAREABLE: Final = (None, Exemption.READ_ONLY, Exemption.NO_DATA)
 """A mount with one of these exemptions still runs beside the other users of its files."""
@@ -117,6 +117,10 @@ class MountRecord:
     omission: Omission | None
 
     @property
+    def is_on_disk(self) -> bool:
+        return self.locality in (Locality.STATE, Locality.NODE_PATH, Locality.DEVICE)
+
+    @property
     def is_remote(self) -> bool:
         return self.locality in _REMOTE
 
@@ -124,6 +128,11 @@ class MountRecord:
     def is_node_volume(self) -> bool:
         """Whether this is a named volume whose files are visible on only one node."""
         return bool(self.volume) and not self.is_remote
+
+    @property
+    def is_plain_volume(self) -> bool:
+        """Whether this is a named volume in the node's state directory."""
+        return bool(self.volume) and self.locality is Locality.STATE
 
     @property
     def is_slot_volume(self) -> bool:
@@ -254,7 +263,7 @@ def _select(records: tuple[MountRecord, ...]) -> TaskMounts:
     return TaskMounts(
         all=records,
         written=written,
-        local=tuple(record for record in written if record.locality in _ON_DISK),
+        local=tuple(record for record in written if record.is_on_disk),
         followed=tuple(record for record in records if record.exemption is None),
         backed_up=tuple(record for record in written if record.omission is None),
         volumes={record.volume: record for record in writable_last if record.volume},
@@ -264,8 +273,8 @@ def _select(records: tuple[MountRecord, ...]) -> TaskMounts:
 
 
 def _origin(mount: Mount) -> Origin:
-    if mount.type is MountType.BIND:
-        return Origin.NODE
+    if mount.type is not MountType.VOLUME:
+        return Origin.NODE if mount.type is MountType.BIND else Origin.TMPFS
     if is_image_volume(mount):
         return Origin.PROJECT if is_sent_volume(mount) else Origin.IMAGE
     return Origin.VOLUME if mount.source else Origin.ANONYMOUS

@@ -22,7 +22,8 @@ from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, FileReference, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.image_volumes import SENT_VOLUME_OPTION, is_sent_volume, volume_name
-from swarmpy.model.storage.mounts import is_single_replica, local_mounts, normalize_path
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica, normalize_path
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
 ROOT_LABEL: Final = "swarmpy.files.root"
@@ -125,13 +126,15 @@ def is_held_for_backups(spec: ServiceSpec, directory: SentDirectory) -> bool:
 
     A restore then needs the mount before the file has been changed.
     """
-    is_backed_up = spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not local_mounts(spec.task)
+    is_backed_up = (
+        spec.backup is not None and spec.backup.mode is not BackupMode.DUMP and not mounts_of(spec.task).local
+    )
     return is_backed_up and is_single_replica(spec) and not directory.read_only
 
 
 def merged_volumes(container: ContainerSpec) -> dict[str, Mount]:
     """Return the mounts of data directories, such as `./data`, into which the project's files are merged, by target."""
-    writable = (mount for mount in container.mounts if mount.type is MountType.VOLUME and not mount.read_only)
+    writable = (mount for mount in container.mounts if not mount.read_only)
     mounts = {normalize_path(mount.target): mount for mount in writable if PROJECT_PATH_LABEL in mount.labels}
     return {target: mounts[target] for target in writable_archives(container) if target in mounts} if mounts else {}
 

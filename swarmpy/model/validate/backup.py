@@ -12,7 +12,7 @@ from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 from swarmpy.model.states import VolumeAffinity, enum_name
 from swarmpy.model.storage.backup_scope import dumped_mounts, has_data_to_save, names_mount, saved_mounts
-from swarmpy.model.storage.mounts import is_per_task, node_directory
+from swarmpy.model.storage.mount_records import Sharing, mounts_of
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 from swarmpy.model.validate.names import check_config_or_secret_name
 
@@ -35,7 +35,7 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
             "the service writes to no local volume or directory, and system paths and volumes with a driver, a device "
             "or a file server are not backed up: mount a volume, or remove the backup settings",
         )
-    elif any(is_per_task(mount) for mount in saved_mounts(spec) if not node_directory(mount)):
+    elif any(record.sharing is Sharing.TASK and not record.path for record in saved_mounts(spec)):
         yield Problem("backup", "a volume that is named after its task cannot be backed up: use {{.Task.Slot}}")
     elif spec.task.placement.volume_affinity is VolumeAffinity.NONE:
         yield Problem("backup", "with the volume affinity none, a task may get an empty volume: remove one of them")
@@ -61,7 +61,7 @@ def _check_entries(path: str, entries: Sequence[str], spec: ServiceSpec) -> Iter
         return
     yield from check_no_nul(path, "".join(entries))
     for entry in entries:
-        if any(names_mount(entry, spec, mount) for mount in spec.task.container.mounts):
+        if any(names_mount(entry, spec, record) for record in mounts_of(spec.task).all):
             continue
         if not entry.strip("/.* "):
             yield Problem(path, f"{entry!r} would match everything: name a mount, a path or a pattern such as *.log")
@@ -84,7 +84,7 @@ def _check_commands(policy: BackupPolicy) -> Iterator[Problem]:
 
 
 def _check_dumped_service(spec: ServiceSpec) -> Iterator[Problem]:
-    volumes = [mount for mount in dumped_mounts(spec) if not node_directory(mount)]
+    volumes = [record.mount for record in dumped_mounts(spec) if not record.path]
     if len({mount.source for mount in volumes}) > 1:
         fix = "use the mode pause, or exclude those without data"
         yield Problem("backup.mode", f"a dump stands for one volume, but the service has several: {fix}")

@@ -10,8 +10,8 @@ from swarmpy.model.networking.endpoints import AppProtocol, PublishMode
 from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import EndpointMode, MountType
-from swarmpy.model.storage.mounts import is_per_slot, local_mounts, writable_mounts
+from swarmpy.model.states import EndpointMode
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.validate.at_most_one import second_task_problem
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 
@@ -76,17 +76,17 @@ def _check_canary(spec: ServiceSpec) -> Iterator[Problem]:
             f"port {port.target} is published in host mode, where no load balancer can divide the traffic between "
             "a canary and the old tasks: publish it in ingress mode, or remove the canary",
         )
-    if mount := next(iter(local_mounts(spec.task)), None):
-        kind = "volume" if mount.type is MountType.VOLUME else "bind mount"
+    if record := next(iter(mounts_of(spec.task).local), None):
+        kind = "volume" if record.volume else "bind mount"
         yield Problem(
             path,
-            f"a canary runs beside the old task, so both versions would write to the local {kind} {mount.source}: "
+            f"a canary runs beside the old task, so both versions would write to the local {kind} {record.source}: "
             "mount it read-only, use a volume on shared storage such as NFS, or remove the canary",
         )
-    elif mount := next(filter(is_per_slot, writable_mounts(spec.task)), None):
+    elif record := next((record for record in mounts_of(spec.task).written if record.is_slot_volume), None):
         yield Problem(
             path,
-            f"a canary runs in the slot of an old task, so both would write to that slot's volume {mount.source}: "
+            f"a canary runs in the slot of an old task, so both would write to that slot's volume {record.source}: "
             "mount it read-only, or remove the canary",
         )
     if spec.release.canary_weight and spec.endpoint.mode is EndpointMode.DNSRR and not spec.routes:

@@ -11,7 +11,7 @@ from typing import Final
 
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind, RestartCondition, TaskState
-from swarmpy.model.storage.mounts import writable_mounts
+from swarmpy.model.storage.mount_records import Sharing, mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -21,7 +21,7 @@ _MAX_NAMES: Final = 3
 def has_members(spec: ServiceSpec) -> bool:
     """Return whether each replica writes to a volume or directory of its own, on its node or on a file server."""
     return spec.mode.kind is ModeKind.REPLICATED and any(
-        ".Task.Slot" in mount.source for mount in writable_mounts(spec.task)
+        record.sharing is Sharing.SLOT for record in mounts_of(spec.task).written
     )
 
 

@@ -15,8 +15,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from swarmpy.model.states import ModeKind, RestartCondition, TaskState, VolumeAffinity
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.states import ModeKind, RestartCondition, TaskState
 from swarmpy.model.workload.restart import exited_on_its_own, ready_duration_s
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.smoke_test import SLOW_START_STATUSES, SmokeTestResult, compare_statuses
@@ -35,8 +34,7 @@ def gets_second_tries(service: Service) -> bool:
     spec = service.spec
     if spec.mode.kind is not ModeKind.REPLICATED:
         return False
-    has_data = bool(local_mounts(service.effective_spec.task))
-    is_tied = has_data and spec.task.placement.volume_affinity is not VolumeAffinity.NONE
+    is_tied = bool(service.mounts.followed)
     return not (is_tied or service.moves) and spec.restart.condition is not RestartCondition.NONE
 
 

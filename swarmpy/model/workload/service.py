@@ -9,10 +9,10 @@ from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.model.spec.autoscaling import ScalingDecision
-from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, Mount, ServiceSpec, TaskSpec, UpdateConfig
+from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.model.states import RunState, UpdateState
 from swarmpy.model.storage.image_volumes import with_image_volumes
-from swarmpy.model.storage.mounts import is_kept_by_default, local_mounts, requires_its_node
+from swarmpy.model.storage.mount_records import MountRecord, TaskMounts, mounts_of
 from swarmpy.model.storage.sent_directories import SentDirectory, with_sent_volumes
 from swarmpy.model.workload.analysis import Analysis, AnalysisVerdict
 from swarmpy.model.workload.hook import HookRun, HookState
@@ -344,15 +344,14 @@ class Service(Model, frozen=True):
         policy = self.spec.autoscaling
         return policy is not None and policy.idle_after_s > 0 and self.spec.mode.replicas > 0
 
-    def waits_for(self, mount: Mount, directories: Collection[str] = ()) -> bool:
-        """Return whether the replicas wait for the node that has this mount's data, instead of starting elsewhere.
+    @property
+    def mounts(self) -> TaskMounts:
+        """The records of the service's mounts, including the volumes that the swarm has added."""
+        return mounts_of(self.with_volumes(self.spec).task)
 
-        `directories` has the bind mount sources that are known to be directories on a node's own disk.
-        """
-        spec = self.with_volumes(self.spec)
-        is_default = is_kept_by_default(spec, mount, directories)
-        is_required = is_default or requires_its_node(spec.task, mount, has_backups=spec.backup is not None)
-        return is_required and mount in local_mounts(spec.task)
+    def holding_mounts(self, directories: Collection[str] = ()) -> list[MountRecord]:
+        """Return the mounts for whose node the replicas wait. `directories` has the paths known to be local."""
+        return [record for record in self.mounts.followed if record.holds(self.spec, directories)]
 
     @property
     def is_idle(self) -> bool:

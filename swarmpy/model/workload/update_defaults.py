@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.networking.network import HOST
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
-from swarmpy.model.states import FailureAction, MountType, UpdateOrder
+from swarmpy.model.states import FailureAction, UpdateOrder
 from swarmpy.model.storage.engines import DATABASE_LABEL, database_versions, is_scratch, server_engine
-from swarmpy.model.storage.image_volumes import is_replica_volume, uncovering_paths
-from swarmpy.model.storage.mounts import is_host_setting, normalize_path
+from swarmpy.model.storage.image_volumes import uncovering_paths
+from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
+from swarmpy.model.storage.mounts import is_host_setting
 
 
 def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool) -> ServiceSpec:
@@ -101,16 +102,16 @@ def _is_built(spec: ServiceSpec) -> bool:
 
 def _is_stateless(spec: ServiceSpec) -> bool:
     """Return whether the tasks have no writable bind mount (not even a socket) and no writable volume for data."""
-    uncovering = uncovering_paths(spec.task)
-    for mount in (
-        mount for mount in spec.task.container.mounts if not mount.read_only and mount.type is not MountType.TMPFS
-    ):
-        path = normalize_path(mount.target)
-        is_disposable = is_host_setting(mount.source) if mount.source else is_scratch(path) or path in uncovering
+    return not any(_has_state(spec, record) for record in mounts_of(spec.task).all if not record.mount.read_only)
+
+
+def _has_state(spec: ServiceSpec, record: MountRecord) -> bool:
+    if record.origin is Origin.ANONYMOUS:
+        return not (is_scratch(record.target) or record.target in uncovering_paths(spec.task))
+    if record.origin is Origin.IMAGE:
         # Tasks that overlap can append to the same logs, whereas BIND, for example, keeps its zones in /var/cache.
-        if not is_disposable and not (is_replica_volume(mount) and f"{path}/".startswith("/var/log/")):
-            return False
-    return True
+        return not f"{record.target}/".startswith("/var/log/")
+    return record.origin is not Origin.TMPFS and not is_host_setting(record.source)
 
 
 def _has_entry_point(spec: ServiceSpec) -> bool:

@@ -28,11 +28,12 @@ from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.transfers import plan as transfer_plan
 from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.transfers.sources import MoveSource
-from swarmpy.manager.volumes import affinity, groups, recorder, transitions
+from swarmpy.manager.volumes import groups, recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.model.cluster.state_history import StateHistory
 from swarmpy.model.reports.operation import OperationKind
 from swarmpy.model.spec.service_spec import ServiceMode
+from swarmpy.model.storage import mount_records
 from swarmpy.model.workload import absence, run_once
 from swarmpy.model.workload.task import Task
 from swarmpy.model.workload.verdict import VerdictState
@@ -383,7 +384,7 @@ BUGS = {
         seed=20_020,
     ),
     "a database leaves its directory": Bug(
-        (Patch(affinity, "is_kept_by_default", always(False)),),
+        (Patch(mount_records, "is_single_replica", always(False)),),
         needed=set(),
         symptom="rule 40: site_db.* started on",
         seed=50_001,

@@ -40,7 +40,7 @@ from swarmpy.model.reports.stats_report import MIN_PERIOD_S, StatsReport
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import MountType, TaskState
 from swarmpy.model.storage.image_volumes import unnamed_data_paths
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_claim import slot_key
 from swarmpy.model.storage.volume_copy import DirectoryWriter, VolumeCopy, VolumeReport
 from swarmpy.model.workload import local_restart
@@ -349,8 +349,8 @@ class Worker:
         self._send(local_volumes=local_volumes(self._volume_report()).local_volumes)
 
     def _volume_report(self) -> VolumeReport:
-        mounts = (mount for process in self.processes.values() for mount in local_mounts(process.version.task))
-        paths = {mount.source for mount in mounts if mount.type is MountType.BIND}
+        local = (record for process in self.processes.values() for record in mounts_of(process.version.task).local)
+        paths = {record.mount.source for record in local if not record.volume}
         files = frozenset(path for path in paths if path.startswith(LOCAL_DISK) and path.endswith(".sqlite3"))
         directories = {path: path.startswith(LOCAL_DISK) and path not in files for path in sorted(paths)}
         writers = tuple(DirectoryWriter(*key, task_id) for key, task_id in self.writers.items())

@@ -25,7 +25,8 @@ from swarmpy.model.storage.engines import (
     is_scratch,
 )
 from swarmpy.model.storage.image_volumes import is_replica_volume, uncovering_paths, unnamed_data_paths, volume_name
-from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_on_one_node, normalize_path
+from swarmpy.model.storage.mount_records import describe_mount
+from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, normalize_path
 from swarmpy.model.storage.volume_transfer import replaced_name
 from swarmpy.model.workload.hook import is_hook_job
 from swarmpy.util.aio.cancellation import run_to_completion
@@ -111,7 +112,7 @@ class ImageVolumes:
         service that sets PGDATA is not checked, since it has chosen its directory.
         """
         mounts = (mount for target, mount in directory.mounts.items() if target.startswith(POSTGRES_HOME))
-        is_plain = all(is_on_one_node(mount) and not mount.driver_options for mount in mounts)
+        is_plain = all(describe_mount(mount).is_plain_volume for mount in mounts)
         if not is_plain or any(entry.startswith("PGDATA=") for entry in task.version.task.container.env):
             return ""
 

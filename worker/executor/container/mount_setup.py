@@ -12,8 +12,8 @@ from typing import Any, Final, TypeVar
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.spec.service_spec import ContainerSpec
-from swarmpy.model.states import MountType
-from swarmpy.model.storage.mounts import normalize_path, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.storage.volume_claim import slot_key
 from swarmpy.model.workload.hook import owner_name
@@ -124,12 +124,12 @@ class ContainerMountPreparer:
         `mounted` lists the mounts in the container's OCI spec.
         """
         expand_source = self._expander(assignment)
-        writable = writable_mounts(assignment.version.task)
-        names = {expand_source(mount.source) for mount in writable if mount.type is MountType.VOLUME}
+        writable = mounts_of(assignment.version.task).written
+        names = {expand_source(record.volume) for record in writable if record.volume}
         for use in self._mounts.plugin_mounts.uses(assignment.id):
             if use is None or use.volume in names:
                 return "it writes to a plugin's volume, which other nodes may share"
-        targets = {normalize_path(expand_source(mount.target)) for mount in writable}
+        targets = {normalize_path(expand_source(record.mount.target)) for record in writable}
         sources = [mount["source"] for mount in mounted if normalize_path(mount["destination"]) in targets]
         return await find_shared_mount(sources) if len(sources) >= len(targets) else "its mounts are unknown"
 

@@ -23,7 +23,7 @@ from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.image_volumes import is_image_volume
-from swarmpy.model.storage.mounts import normalize_path, writable_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.sent_directories import CURRENT_TREE, SENT_VOLUME_LABEL, SentDirectory, archive_name
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL
@@ -122,10 +122,10 @@ class SentFiles:
         for other, found in self._users(name):
             await self._seed(other, name, found)
         archive, mounted = self._archive(task, directory), await self._mounted(name)
-        declared = (mount for mount in writable_mounts(task.version.task) if not is_image_volume(mount))
+        declared = (record for record in mounts_of(task.version.task).written if not is_image_volume(record.mount))
         covering = {
             directory.location + target.removeprefix(directory.target): Path(sources[target])
-            for target in (normalize_path(mount.target) for mount in declared)
+            for target in (record.target for record in declared)
             if target.startswith(f"{directory.target}/") and target in sources
         }
 

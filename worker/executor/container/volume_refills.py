@@ -21,7 +21,8 @@ from msgspec.structs import replace
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.storage.image_volumes import is_image_volume, merges_new_files, volume_name
-from swarmpy.model.storage.mounts import backed_up_mounts, normalize_path
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.workload.hook import is_hook_job, owner_name
 from swarmpy.util.trees import iter_names, remove_tree
 from swarmpy.worker.assignments import Assignment
@@ -222,7 +223,8 @@ class VolumeRefiller:
 
     async def _volumes(self, task: Assignment, files: ContainerFiles) -> list[_PopulatedVolume]:
         """Return a service task's existing volumes that are on the node's disk and are populated from its image."""
-        mounts = () if task.local else backed_up_mounts(task.version.task)
+        written = () if task.local else mounts_of(task.version.task).written
+        mounts = (record.mount for record in written if record.is_plain_volume)
         populated = [
             mount for mount in mounts if mount.options.get("nocopy") != "true" and "subpath" not in mount.options
         ]

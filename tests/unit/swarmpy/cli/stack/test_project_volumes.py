@@ -13,7 +13,7 @@ from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.adoption import AdoptedPath, Adoption, NodeSurvey, ProjectSummary
 from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState
-from swarmpy.model.storage.mounts import local_mounts
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
@@ -41,7 +41,7 @@ class SafeShop(Shop):
     async def store_data(self):
         """Record what the managers would once each replica has run."""
         for service in list(self.api.store.view().all(SERVICES)):
-            for mount in local_mounts(service.spec.task) if service.spec.mode.replicas else ():
+            for mount in mounts_of(service.spec.task).local if service.spec.mode.replicas else ():
                 name = service.name
                 claim = VolumeClaim(claim_id(name, 1, "a", mount.source), name, 1, mount.source, "a", node_name="a")
                 if self.api.store.view().get(VOLUME_CLAIMS, claim.id) is None:

@@ -10,7 +10,6 @@ from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
 from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState, TaskState
-from swarmpy.model.storage.mounts import writable_mounts
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from swarmpy.model.workload.task import Task
@@ -190,7 +189,7 @@ async def test_a_renamed_service_must_keep_its_volume(project, old, new):
     await deploy_with_data(project, db=old)
     (service,) = project.api.store.view().all(SERVICES)
     await put(project.api.store, SERVICES, service := replace(service, image_volumes=("/d",)))  # as its node reports
-    (mount,) = writable_mounts(service.effective_spec.task)
+    (mount,) = service.mounts.written
     write(project, database=new)
     assert f"{{name: {mount.source}}}` in the top-level" in await refusal(project, "--prune shop")
     write(project, f"rows: {{name: {mount.source}}}", database=ROWS)

@@ -7,6 +7,7 @@ from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.backup_scope import excluded_patterns, is_excluded, matches
+from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.validate.backup import check_backup
 
@@ -46,8 +47,8 @@ SPEC = ServiceSpec(
 )
 def test_an_entry_names_mounts_or_files(entry, expected):
     found = {
-        name: "all" if is_excluded([entry], SPEC, mount) else " ".join(excluded_patterns([entry], SPEC, mount))
-        for name, mount in MOUNTS.items()
+        name: "all" if is_excluded([entry], SPEC, record) else " ".join(excluded_patterns([entry], SPEC, record))
+        for name, record in zip(MOUNTS, mounts_of(SPEC.task).all, strict=True)
     }
     assert {name: result for name, result in found.items() if result} == expected
 
