@@ -306,3 +306,24 @@ def test_externally_modified_table_is_restored(lab: HostLab, harm: str) -> None:
     lab.table.change(remove=[published(8080)])
     lab.table.change(add=[published(8080)])
     assert lab.host.ruleset() == before
+
+
+def test_an_old_copy_of_the_table_from_a_saved_ruleset_is_replaced(lab: HostLab) -> None:
+    saved = lab.host.ruleset()
+    lab.table.links = replace(LINKS, tunnel_ports=(4790,))
+    lab.table.ensure()
+    before = lab.host.ruleset()
+    lab.host.run("nft", "-f", "-", text=f"flush ruleset\n{saved}")
+    lab.table.ensure()
+    assert lab.host.ruleset() == before != saved
+
+
+def test_the_table_is_read_back_only_after_a_transaction(lab: HostLab, monkeypatch: pytest.MonkeyPatch) -> None:
+    lab.table.change(add=[published(8080)])
+    handles = lab.host.run("nft", "--handle", "list", "ruleset")
+    lab.table.ensure()
+    assert lab.host.run("nft", "--handle", "list", "ruleset") == handles
+    sent, request = [], lab.socket.request
+    monkeypatch.setattr(lab.socket, "request", lambda *args, **flags: sent.append(args[3]) or request(*args, **flags))
+    lab.table.ensure()
+    assert sent == ["read the nftables generation"]

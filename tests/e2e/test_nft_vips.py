@@ -18,6 +18,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.worker.network.nft.dns_redirect import redirect_dns
 from swarmpy.worker.network.nft.vip import Vip, VipPort
 from swarmpy.worker.network.nft.vip_waits import VipWaitTable
 from swarmpy.worker.network.nft.vips import VipTable
@@ -290,8 +291,8 @@ def test_unrecognized_table_is_recreated(lab: VipLab, harm: str) -> None:
 
 def test_dns_can_be_redirected_to_another_port(lab: VipLab) -> None:
     """So that the task can have port 53 to itself."""
-    table = VipTable(lab.socket, rng=random.Random(0), names_port=34953)
-    table.ensure()
+    for port in (5353, 34953):
+        redirect_dns(lab.socket, IPv4Address("127.0.0.11"), port)
     with (
         tcp_server(lab.client, "127.0.0.11", 34953, "names"),
         udp_server(lab.client, "127.0.0.11", 34953, "names"),

@@ -172,7 +172,7 @@ async def test_forwarding_recovers_from_worker_kill_and_table_flush(swarm: Swarm
 
 
 def remove_table(name: str) -> None:
-    from swarmpy.worker.network.nft.host_table import delete_table
+    from swarmpy.worker.machine.netfilter.table import delete_table
 
     with NetfilterSocket.open() as sock:
         delete_table(sock, name)

@@ -21,7 +21,7 @@ from swarmpy.worker.network.nft.host_rules import (
     EgressConfig,
     HostPortForward,
     port_key,
-    publication_element,
+    publication_elements,
     read_publication,
 )
 from swarmpy.worker.network.nft.host_table import HostNftTable
@@ -65,8 +65,9 @@ def test_elements_round_trip(element: NftSetElement) -> None:
 
 @given(publications)
 def test_published_ports_round_trip(publication: HostPortForward) -> None:
-    _, element = publication_element(publication)
-    ((_, raw),) = iter_attributes(element.encode())
+    elements = publication_elements([publication])
+    (pair,) = {**elements[PUBLISHED], **elements[PUBLISHED_ANY]}.items()
+    ((_, raw),) = iter_attributes(NftSetElement(*pair).encode())
     assert read_publication(decode_element(raw)) == publication
 
 

@@ -79,7 +79,7 @@ class FakeNetfilter:
         self.tables: dict[str, FakeTable] = {}
         self.batches: list[NftBatch] = []
         self.refuse = 0
-        self._handle = 0
+        self._handle = self._generation = 0
 
     def commit(self, batch: NftBatch) -> None:
         if not batch:
@@ -101,6 +101,9 @@ class FakeNetfilter:
         match kind ^ SUBSYSTEM:
             case MessageType.GET_TABLE:
                 return [text(1, name) + attribute(6, table.user_data) for name, table in self.tables.items()]
+            case MessageType.GET_GENERATION:
+                self._generation += 1  # tests change `tables` without a batch
+                return [u32(1, self._generation)]
             case MessageType.GET_CHAIN:
                 return [
                     text(1, name) + text(3, chain) + table.hooks.get(chain, b"")
@@ -139,6 +142,9 @@ class FakeNetfilter:
             case MessageType.NEW_SET:
                 self._table(row).sets.setdefault(string(row[2]), {})
                 self._table(row).key_bytes[string(row[2])] = number(row[5])
+            case MessageType.DELETE_SET:
+                self._set(row, 2)
+                del self._table(row).sets[string(row[2])]
             case MessageType.NEW_CHAIN | MessageType.DELETE_CHAIN:
                 self._chain(request.kind, row)
             case MessageType.NEW_RULE | MessageType.DELETE_RULE:

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Collection, Iterable, Sequence
+from functools import cached_property, partial
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
@@ -21,14 +22,17 @@ from swarmpy.model.networking.endpoints import (
 )
 from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, is_restricted
 from swarmpy.util.aio.cancellation import run_to_completion
-from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.clock import Clock
 from swarmpy.util.files import write_atomic
 from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.dataplane.port_access import NodeRows, port_name
 from swarmpy.worker.firewall import guard_plan
 from swarmpy.worker.firewall.guard_plan import GuardPlan, LocalTask
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
-from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, watch_removals
+from swarmpy.worker.network.repair_loop import SETTLE_S, keep_repaired
+
+if TYPE_CHECKING:
+    from swarmpy.worker.firewall.guard_table import GuardTable
 
 _NO_RULES: Final = GuardPlan()
 _log = structlog.get_logger()
@@ -69,7 +73,7 @@ class PortGuard:
         self._shared: Collection[tuple[str, int, Transport]] = ()
         self._installed: GuardPlan | None = None if record.exists() else _NO_RULES
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
-        self._needs_check = False
+        self._has_rules = asyncio.Event()
         self.applied, self.problem = 0, ""
         self.apply_update(saved)
 
@@ -115,35 +119,31 @@ class PortGuard:
 
     async def run(self) -> None:
         """Maintain the table until cancelled. It stays in the kernel afterwards."""
-        while True:
-            await self._changed.wait()
-            await self._reconcile()
-            if self._installed != _NO_RULES:
-                with watch_removals(self._request_check):
-                    while self._installed != _NO_RULES:
-                        await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._changed.wait())
-                        self._needs_check |= not self._changed.is_set()
-                        await self._reconcile()
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._repair())
+            while True:
+                await self._changed.wait()
+                self._changed.clear()
+                await self.enforce()
+                await self._clock.sleep(SETTLE_S)
 
-    def _request_check(self) -> None:
-        self._needs_check = True
-        self._changed.set()
+    async def _repair(self) -> None:
+        while await self._has_rules.wait():
+            repair = partial(self.enforce, verify=True)
+            await keep_repaired(repair, asyncio.Event(), self._clock, lambda: self._installed != _NO_RULES)
+            self._has_rules.clear()
 
-    async def _reconcile(self) -> None:
-        self._changed.clear()
-        await self.enforce()
-        await self._clock.sleep(SETTLE_S)
-
-    async def enforce(self) -> bool:
-        """Bring the table up to date now, and return whether that succeeded."""
+    async def enforce(self, *, verify: bool = False) -> bool:
+        """Bring the table up to date now, and return whether that succeeded. `verify` also reads the table back."""
         await self._recovered.wait()
         async with self._lock:
             try:
                 with attempt(Activity.PORT_GUARD):
                     plan, ports = await self._plan()
-                    if plan != self._installed or self._needs_check:
-                        installed, self._installed, self._needs_check = self._installed, None, False
-                        await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports))
+                    if plan != self._installed or verify:
+                        installed, self._installed = self._installed, None
+                        self._has_rules.set()
+                        await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports, verify=verify))
                         self._installed = plan
                 self.problem = ""
             except SwarmError as error:
@@ -170,16 +170,23 @@ class PortGuard:
         )
         return plan if plan == _NO_RULES else plan._replace(nodes=self._rows.addresses), ports
 
-    def _install(self, plan: GuardPlan, installed: GuardPlan | None, ports: Sequence[ServicePort]) -> None:
+    @cached_property
+    def _table(self) -> GuardTable:
         # Imported lazily, because a node without published ports or plain processes needs no table.
-        from swarmpy.worker.firewall.guard_table import sync_table
+        from swarmpy.worker.firewall.guard_table import GuardTable
+
+        return GuardTable(self._key)
+
+    def _install(
+        self, plan: GuardPlan, installed: GuardPlan | None, ports: Sequence[ServicePort], *, verify: bool
+    ) -> None:
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 
         is_new = installed is None or installed == _NO_RULES or plan.restricted != installed.restricted
         if is_new:
             self._save_record(())  # meanwhile, the load balancer checks the clients
         with NetfilterSocket.open() as sock:
-            sync_table(sock, self._key, plan, installed)
+            self._table.sync(sock, plan, verify=verify)
         if plan == _NO_RULES:
             self._record.unlink(missing_ok=True)
         elif is_new:

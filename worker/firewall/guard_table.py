@@ -15,19 +15,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.port_sources import NON_PUBLIC_RANGES, IpNetwork
 from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
 from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup, PortNumber
-from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import (
-    INET,
-    IPV4,
-    IPV6,
-    MessageType,
-    NetfilterHook,
-    NftBaseChain,
-    NftBatch,
-    NftSet,
-    NftSetElement,
-    NftSetField,
-)
+from swarmpy.worker.machine.netfilter.batch import INET, IPV4, IPV6, NetfilterHook, NftBaseChain, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
     CT_ESTABLISHED,
@@ -58,8 +46,9 @@ from swarmpy.worker.machine.netfilter.matches import (
     to_address,
 )
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import Elements, NftChain, NftTable, TableSync, delete_table
 from swarmpy.worker.network.link.names import COMMON_PREFIX
-from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, delete_table
+from swarmpy.worker.network.nft.host_table import GUARD_PREFIX
 
 _PRIVATE: Final = "private"
 _PORT_KEY: Final = (NftSetField.PROTOCOL, NftSetField.PORT)
@@ -74,53 +63,42 @@ _SOURCE: Final[dict[int, Expressions]] = {
 _TO_OTHER_HOST: Final = (RoutingTableLookup(), CompareRegister(native(1)))  # RTN_UNICAST
 
 
-def sync_table(sock: Netfilter, key: str, plan: GuardPlan, installed: GuardPlan | None) -> None:
-    """Atomically make the table match `plan`. `installed` is the plan of the last successful call, if any.
+class GuardTable:
+    """One node's table `swarmpy_guard_<key>`."""
 
-    Raises:
-        SwarmError: the kernel rejects the change.
-    """
-    table = GUARD_PREFIX + key
-    if plan == GuardPlan():
-        delete_table(sock, table, INET)
-        return
-    try:
-        _sync(sock, table, plan, installed, has_fib=True)
-    except SwarmError as error:
-        if error.code is not Code.NOT_FOUND:
-            raise
-        # The kernel lacks nft_fib_inet. The rules then also apply to traffic that the host routes for other machines.
-        _sync(sock, table, plan, installed, has_fib=False)
+    def __init__(self, key: str) -> None:
+        self._name, self._kernel, self._has_fib = GUARD_PREFIX + key, TableSync(), True
 
+    def sync(self, sock: Netfilter, plan: GuardPlan, *, verify: bool = False) -> None:
+        """Atomically make the table match `plan`. With `verify`, also undo the changes of other programs.
 
-def _sync(sock: Netfilter, table: str, plan: GuardPlan, installed: GuardPlan | None, *, has_fib: bool) -> None:
-    batch = _build(table, plan, has_fib=has_fib)
-    rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
-    is_same = installed is not None and plan._replace(private=installed.private) == installed
-    if installed is not None and is_same and dump.count_rules(sock, table, INET) == rules:
-        batch = NftBatch(family=INET)
-        batch.delete_elements(table, _PRIVATE, _elements(installed.private - plan.private))
-        batch.add_elements(table, _PRIVATE, _elements(plan.private - installed.private))
-    if batch:
-        sock.commit(batch)
+        Raises:
+            SwarmError: the kernel rejects the change.
+        """
+        if plan == GuardPlan():
+            delete_table(sock, self._name, INET)
+            self._kernel = TableSync()
+            return
+        try:
+            self._kernel.sync(sock, _build(self._name, plan, has_fib=self._has_fib), verify=verify)
+        except SwarmError as error:
+            if error.code is not Code.NOT_FOUND:
+                raise
+            # The kernel lacks nft_fib_inet. The rules then also apply to traffic that the host routes for others.
+            self._kernel.sync(sock, _build(self._name, plan, has_fib=False))
+            self._has_fib = False
 
 
-def _build(table: str, plan: GuardPlan, *, has_fib: bool) -> NftBatch:
-    batch = NftBatch(family=INET)
-    batch.add_table(table)  # so that the delete cannot fail
-    batch.delete_table(table)
-    batch.add_table(table)
+def _build(name: str, plan: GuardPlan, *, has_fib: bool) -> NftTable:
+    chains: dict[str, NftChain] = {}
+    sets: dict[NftSet, Elements] = {}
 
     def add_chain(name: str, rules: Iterable[Expressions], base: NftBaseChain | None = None) -> NftVerdict:
-        batch.add_chain(table, name, base)
-        for rule in rules:
-            if has_fib or rule[0] != _TO_OTHER_HOST[0]:
-                batch.add_rule(table, name, *rule)
+        chains[name] = NftChain([rule for rule in rules if has_fib or rule[0] != _TO_OTHER_HOST[0]], base)
         return NftVerdict(NftVerdictCode.JUMP, name)
 
     def to_ports(name: str, group: PortGroup) -> Expressions:
-        batch.add_set(table, NftSet(name, _PORT_KEY))
-        batch.add_elements(table, name, _elements(group.ports))
+        sets[NftSet(name, _PORT_KEY)] = _keys(group.ports)
         at: Expressions = (*_FAMILY[4], *to_address(IPv4Address(group.address))) if group.address else ()
         return *at, *LOAD_PORT, NftSetLookup(name, FIRST_WORD)
 
@@ -133,21 +111,20 @@ def _build(table: str, plan: GuardPlan, *, has_fib: bool) -> NftBatch:
     rules += [(*to_ports(f"masked-{number}", group), mark) for number, group in enumerate(plan.masked)]
     rules += [(*in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT), (*_TO_OTHER_HOST, ACCEPT)]
     for version, field in ((4, NftSetField.ADDRESS), (6, NftSetField.IPV6_ADDRESS)):
-        name = f"nodes{version}"
-        batch.add_set(table, NftSet(name, (field,)))
-        batch.add_elements(table, name, [NftSetElement(node.packed) for node in plan.nodes if node.version == version])
-        rules.append((*_SOURCE[version], NftSetLookup(name), ACCEPT))
+        nodes = NftSet(f"nodes{version}", (field,))
+        sets[nodes] = {node.packed for node in plan.nodes if node.version == version}
+        rules.append((*_SOURCE[version], NftSetLookup(nodes.name), ACCEPT))
     rules.append((*to_ports(_PRIVATE, PortGroup("", (), plan.private)), DROP))
     for number, group in enumerate(plan.restricted):
         check = add_chain(f"sources-{number}", [*((*_from(network), back) for network in group.sources), (DROP,)])
         rules.append((*to_ports(f"ports-{number}", group), check))
     add_chain("entrance", rules, NftBaseChain("filter", NetfilterHook.PREROUTING, -150))
-    return batch
+    return NftTable(name, chains, sets, INET)
 
 
 def _from(network: IpNetwork) -> Expressions:
     return *_SOURCE[network.version], MaskRegister(network.netmask.packed), CompareRegister(network[0].packed)
 
 
-def _elements(ports: Iterable[PortNumber]) -> list[NftSetElement]:
-    return [NftSetElement(protocol_port_key(PROTOCOLS[kind.name.lower()], port)) for kind, port in sorted(ports)]
+def _keys(ports: Iterable[PortNumber]) -> set[bytes]:
+    return {protocol_port_key(PROTOCOLS[kind.name.lower()], port) for kind, port in ports}

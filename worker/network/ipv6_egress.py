@@ -13,13 +13,14 @@ import structlog
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import IPV6, MessageType, NftBatch, NftSetElement
+from swarmpy.worker.machine.netfilter.batch import IPV6
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import TableSync, delete_table
 from swarmpy.worker.network.link import ipv6, names
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from swarmpy.worker.network.link.veth import VethPair
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
-from swarmpy.worker.network.nft.host_table import PREFIX, delete_table
+from swarmpy.worker.network.nft.host_table import PREFIX
 from swarmpy.worker.network.nft.ipv6_rules import SETS, Ipv6Layout, build_table, set_keys
 from swarmpy.worker.network.nft.legacy_iptables import IPV6_IN_USE, IPV6_PROGRAMS, LegacyIptables
 from swarmpy.worker.network.snapshot import PrivatePort
@@ -35,7 +36,7 @@ def prepare_ip6tables(sock: Netfilter, key: str) -> None:
 
     The rules are then already in place when a firewall sets the chain's policy to drop.
     """
-    if any(row.name == PREFIX + key for row in dump.tables(sock, IPV6)):
+    if dump.table(sock, PREFIX + key, IPV6) is not None:
         rules = _firewall_rules(sock, key)
         rules.create_chain()
         rules.ensure()
@@ -62,7 +63,8 @@ class Ipv6Egress:
         self._table, self._prefix = PREFIX + config.key, names.prefix(config.key)
         self._firewalls = _firewall_rules(sock, config.key)
         self._ports: Collection[PrivatePort] | None = None
-        self._is_needed = self._comment() is not None or ipv6.is_forwarding_for_tasks()
+        self._kernel = TableSync()
+        self._is_needed = dump.table(sock, self._table, IPV6) is not None or ipv6.is_forwarding_for_tasks()
         self._is_ready = False
         self.problems: tuple[str, ...] = ()
 
@@ -99,7 +101,7 @@ class Ipv6Egress:
         if not self._is_needed:
             return
         try:
-            self._ensure_table()
+            self._ensure_table(verify=True)
             ipv6.enable_forwarding()
             self._is_ready = True
             self.problems = self._firewalls.ensure()
@@ -116,25 +118,14 @@ class Ipv6Egress:
         delete_table(self._sock, self._table, IPV6)
         self._firewalls.remove()
 
-    def _ensure_table(self) -> None:
+    def _ensure_table(self, *, verify: bool = False) -> None:
         """Create, repair or update the IPv6 nftables table. Leave its port sets alone while the ports are unknown."""
         layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces())
-        existing = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
-        wanted = existing if self._ports is None else set_keys(self._ports, str(self._config.data_address))
-        batch = build_table(self._table, layout)
-        rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
-        if self._comment() == layout.comment() and dump.count_rules(self._sock, self._table, IPV6) == rules:
-            batch = NftBatch(family=IPV6)
+        if self._ports is None:
+            keys = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
         else:
-            existing = dict.fromkeys(existing, frozenset())
-        for name, keys in wanted.items():
-            batch.delete_elements(self._table, name, map(NftSetElement, sorted(existing[name] - keys)))
-            batch.add_elements(self._table, name, map(NftSetElement, sorted(keys - existing[name])))
-        self._sock.commit(batch)
-
-    def _comment(self) -> str | None:
-        """Return the table's comment, or None if the table does not exist."""
-        return next((row.comment for row in dump.tables(self._sock, IPV6) if row.name == self._table), None)
+            keys = set_keys(self._ports, str(self._config.data_address))
+        self._kernel.sync(self._sock, build_table(self._table, layout, keys), verify=verify)
 
     def _keys(self, name: str) -> frozenset[bytes]:
         with suppress_code(Code.NOT_FOUND):

@@ -110,11 +110,7 @@ class PublishedPortDnatRules:
             log_method("ports_fall_back_to_load_balancer", why=first_conflict)
         self._logged_conflict = first_conflict
         new = {entry for entry in wanted.keys() - self._table.ports.keys() if entry.transport == "udp"}
-        try:
-            self._table.sync(wanted)
-        except SwarmError as error:
-            _log.warning("ingress_table_out_of_sync", error=error.message)
-            self._table.rebuild(wanted)
+        self._table.sync(wanted)
         self._udp_flows.migrate_from_balancer(new)
 
     def repair(self) -> None:

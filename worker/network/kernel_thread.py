@@ -5,33 +5,22 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import AbstractContextManager
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.util.aio.cancellation import run_to_completion
-from swarmpy.util.clock import Clock, wait_with_timeout
+from swarmpy.util.clock import Clock
+from swarmpy.worker.network.repair_loop import RemovalWatch, keep_repaired, watch_removals
 
 if TYPE_CHECKING:
     from swarmpy.worker.network.host_network import HostNetwork
 
-REPAIR_INTERVAL_S: Final = 10.0
-SETTLE_S: Final = 0.1
-"""The delay before a deleted nftables table is repaired. A firewall may delete several tables, then load its own."""
 _RETRY_DELAY_S: Final = 5.0
 _OPEN_TIMEOUT_S: Final = 10.0
 _log = structlog.get_logger()
 T = TypeVar("T")
-
-
-def watch_removals(on_removed: Callable[[], None]) -> AbstractContextManager[None]:
-    """Return a context manager that calls `on_removed` whenever an nftables table on the host is deleted."""
-    # Imported lazily, because workers without networked tasks do not need it.
-    from swarmpy.worker.machine.netfilter.table_watch import watch_table_removals as of_tables
-
-    return of_tables(on_removed)
 
 
 class NetworkThread:
@@ -41,7 +30,7 @@ class NetworkThread:
         self,
         make: Callable[[], HostNetwork],
         clock: Clock,
-        removals: Callable[[Callable[[], None]], AbstractContextManager[None]] = watch_removals,
+        removals: RemovalWatch = watch_removals,
     ) -> None:
         """Create the thread manager. Nothing is opened yet.
 
@@ -136,14 +125,10 @@ class NetworkThread:
             self._thread, self._problem = thread, ""
             self._opened.set()
             on_open()
-            with self._removals(self._repair_needed.set):
-                while not self._must_reopen:
-                    self._checked.set()
-                    await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._repair_needed.wait())
-                    if self._repair_needed.is_set() and not self._must_reopen:
-                        await self._clock.sleep(SETTLE_S)
-                    self._repair_needed.clear()
-                    await self.submit(_repair)
+            self._checked.set()
+            await keep_repaired(
+                self._repair, self._repair_needed, self._clock, lambda: not self._must_reopen, self._removals
+            )
         except asyncio.CancelledError:
             # Keep the DNAT rules: if swarmpyd is restarting, the load balancer is down too and would refuse clients.
             is_worker_exiting = True
@@ -155,9 +140,9 @@ class NetworkThread:
             thread.shutdown(wait=False)
             await run_to_completion(asyncio.wait([closing]))  # finish all queued work before reopening
 
-
-def _repair(machine: HostNetwork) -> None:
-    machine.sync()
+    async def _repair(self) -> None:
+        await self.submit(lambda machine: machine.sync())
+        self._checked.set()
 
 
 def _close(opening: Future[HostNetwork], keep_dnat: bool) -> None:

@@ -16,6 +16,7 @@ from swarmpy.worker.dataplane.port_access import GUARDED_PORTS_FILE
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import INET
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+from swarmpy.worker.machine.netfilter.table import delete_table
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
 from swarmpy.worker.network.ipv6_egress import Ipv6Egress
 from swarmpy.worker.network.link import names, routing
@@ -25,7 +26,7 @@ from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.device import MeshDevice
 from swarmpy.worker.network.mesh.guards import remove_guards
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
-from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, PREFIX, delete_table
+from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, PREFIX
 from swarmpy.worker.network.nft.ingress import PREFIX as PORTS_PREFIX
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.nft.ufw_ports import remove_accept_rules

@@ -15,6 +15,7 @@ import pytest
 from swarmpy.model.networking.endpoints import Transport
 from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine import routes
+from swarmpy.worker.machine.netfilter.table import TableSync
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
 from swarmpy.worker.network.mesh.guard_sync import MeshGuardSync
@@ -37,7 +38,7 @@ class MeshLab(HostLab):
 
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
-        self.peer = self.namespace("peer")
+        self.peer, self.mesh_table = self.namespace("peer"), TableSync()
         self.wire(self.host, DEVICE, self.peer, "mesh")
         self.host.ip(
             f"address add {OWN}/20 dev {DEVICE}", f"link set {DEVICE} mtu 1420", f"route add default via {OUTSIDE}"
@@ -48,12 +49,12 @@ class MeshLab(HostLab):
         self.outside.ip(f"route add {OWN} via {HOST}")
 
     def guard(self, layout: MeshLayout = LAYOUT, ports: GuardedPorts | None = None) -> tuple[str, ...]:
-        return self.host.call(lambda: install_guards(KEY, layout, ports))
+        return self.host.call(lambda: install_guards(self.mesh_table, KEY, layout, ports))
 
     def publish(self, port: IngressPort, address: str = PEER) -> None:
         """Forward a port of the host to the same port on another machine."""
         target = DnatTarget(IPv4Address(address), port.port, remote=True)
-        IngressNftTable(self.socket, KEY, IPv4Address(OWN)).rebuild({port: (target,)})
+        IngressNftTable(self.socket, KEY, IPv4Address(OWN)).sync({port: (target,)})
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from swarmpy.model.networking.endpoints import Transport
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
 from swarmpy.worker.dataplane.store import load_endpoints
 from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup
-from swarmpy.worker.firewall.guard_table import sync_table
+from swarmpy.worker.firewall.guard_table import GuardTable
 from swarmpy.worker.machine.namespace import open_in
 from tests.e2e.test_ipv6_clients import seen_address
 from tests.support.netlab import Namespace, tcp_probe, tcp_server
@@ -169,6 +169,7 @@ def test_a_kernel_without_routing_lookups_for_inet_tables_closes_the_port_too(tm
     plan = GuardPlan(restricted=(PortGroup("", (), frozenset({(Transport.TCP, 6379)})),))
     with HostLab(tmp_path) as lab, tcp_server(lab.host, HOST, 6379):
         assert tcp_probe(lab.outside, HOST, 6379)
-        for installed in (None, plan):
-            sync_table(WithoutFib(lab.socket), "key", plan, installed)
+        table = GuardTable("key")
+        for _ in range(2):
+            table.sync(WithoutFib(lab.socket), plan, verify=True)
             assert not lab.outside.can_reach(HOST, 6379)

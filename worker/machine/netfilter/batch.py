@@ -60,9 +60,11 @@ class MessageType(enum.IntEnum):
     GET_RULE = 7
     DELETE_RULE = 8
     NEW_SET = 9
+    DELETE_SET = 11
     NEW_ELEMENT = 12
     GET_ELEMENT = 13
     DELETE_ELEMENT = 14
+    GET_GENERATION = 16
     NEW_OBJECT = 18
 
 
@@ -242,6 +244,9 @@ class NftBatch:
             parts.append(u64(11, nft_set.lasting_ms))
         self._add(MessageType.NEW_SET, NLM_F_CREATE, b"".join(parts), f"add set {nft_set.name} to table {table}")
 
+    def delete_set(self, table: str, name: str) -> None:
+        self._add(MessageType.DELETE_SET, 0, text(1, table) + text(2, name), f"delete set {name} of table {table}")
+
     def add_timeouts(self, table: str, name: str, protocol: int, seconds: Mapping[int, int]) -> None:
         """Add a named conntrack timeout policy that rules can refer to.
 
@@ -265,9 +270,9 @@ class NftBatch:
     def _elements(
         self, kind: MessageType, flags: int, table: str, name: str, elements: Iterable[NftSetElement], what: str
     ) -> None:
-        head = text(1, table) + text(2, name)
         for part in split([element.encode() for element in elements]):
-            self._add(kind, flags, head + nested(3, *part), f"{what} set {name} of table {table}")
+            payload = text(1, table) + text(2, name) + nested(3, *part)
+            self._add(kind, flags, payload, f"{what} set {name} of table {table}")
 
     def _add(self, kind: MessageType, flags: int, payload: bytes, what: str) -> None:
         self.requests.append(NftBatchRequest(kind, flags, payload, what))

@@ -24,6 +24,7 @@ from swarmpy.worker.machine.netfilter.sock import Netfilter
 class NftTableInfo:
     name: str
     comment: str
+    handle: int = 0
 
 
 @dataclass(frozen=True)
@@ -54,7 +55,17 @@ class NftRuleInfo:
 
 def tables(sock: Netfilter, family: int = IPV4) -> list[NftTableInfo]:
     found = _list(sock, MessageType.GET_TABLE, family, b"", "list tables")
-    return [NftTableInfo(string(row.get(1, b"")), comment(row.get(6, b""))) for row in found]
+    return [NftTableInfo(string(row.get(1, b"")), comment(row.get(6, b"")), number(row.get(4, b""))) for row in found]
+
+
+def table(sock: Netfilter, name: str, family: int = IPV4) -> NftTableInfo | None:
+    return next((row for row in tables(sock, family) if row.name == name), None)
+
+
+def generation(sock: Netfilter) -> int:
+    """Return a number that changes with every transaction of any program."""
+    (response,) = sock.request(SUBSYSTEM | MessageType.GET_GENERATION, 0, b"", "read the nftables generation")
+    return number(parse(response)[1])
 
 
 def chains(sock: Netfilter, family: int = IPV4) -> list[NftChainInfo]:
@@ -102,7 +113,8 @@ def _rule(row: Attributes) -> NftRuleInfo:
 
 def count_rules(sock: Netfilter, table: str, family: int = IPV4) -> int:
     """Return the number of rules in a table, or 0 if the table does not exist."""
-    return len(_list(sock, MessageType.GET_RULE, family, text(1, table), f"list the rules of table {table}"))
+    what = f"list the rules of table {table}"
+    return len(sock.request(SUBSYSTEM | MessageType.GET_RULE, family, text(1, table), what, flags=NLM_F_DUMP))
 
 
 def elements(sock: Netfilter, table: str, name: str, family: int = IPV4) -> list[NftSetElement]:

@@ -14,7 +14,7 @@ import asyncio
 import shutil
 import socket
 from collections.abc import Awaitable, Callable
-from functools import partial
+from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
 
 import structlog
@@ -39,6 +39,7 @@ from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.mesh.state import MeshFiles, MeshState
 
 if TYPE_CHECKING:
+    from swarmpy.worker.machine.netfilter.table import TableSync
     from swarmpy.worker.network.mesh.tunnel import MeshTunnel
 
 CHECK_INTERVAL_S: Final = 1.0
@@ -437,10 +438,16 @@ class MeshController:
         finally:
             supervisor.close()
 
+    @cached_property
+    def _guard_table(self) -> TableSync:
+        from swarmpy.worker.machine.netfilter.table import TableSync
+
+        return TableSync()
+
     async def _set_guards_directly(self, layout: MeshLayout | None) -> None:
         from swarmpy.worker.network.mesh import guards
 
         if layout is None:
             await asyncio.to_thread(guards.remove_guards, self._key)
         else:
-            await asyncio.to_thread(guards.install_guards, self._key, layout)
+            await asyncio.to_thread(guards.install_guards, self._guard_table, self._key, layout, None)

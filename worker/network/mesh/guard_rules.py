@@ -12,10 +12,11 @@ The host's firewall accepts everything from the device, and a container's packet
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.model.networking.endpoints import Transport
-from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftBatch, NftSet, NftSetField
+from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
     CT_ESTABLISHED,
@@ -52,12 +53,11 @@ from swarmpy.worker.machine.netfilter.matches import (
     source_within,
     tcp_syn,
 )
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
 from swarmpy.worker.network.mesh.layout import MeshLayout
 
-LAYOUT: Final = 1
-"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 INGRESS_PORTS: Final = "ingress_ports"
 HOST_MODE_PORTS: Final = "host_mode_ports"
 PRIVATE_PORTS: Final = "private_ports"
@@ -77,12 +77,6 @@ def table_name(key: str) -> str:
     return f"swarmpy_mesh_{key}"
 
 
-def table_comment(layout: MeshLayout) -> str:
-    """Return the comment that identifies the rules for `layout`. A table with another comment is outdated."""
-    former = f", formerly {layout.own_former_address}" if layout.former_addresses else ""
-    return f"swarmpy layout {LAYOUT}, {layout.address} in {layout.subnet}, port {layout.port}, mtu {layout.mtu}{former}"
-
-
 def set_keys(layout: MeshLayout, ports: GuardedPorts | None) -> dict[str, frozenset[bytes]]:
     """Return the keys of the table's sets, by name. Without `ports`, the sets of ports are left out."""
     others = (former for former, address in layout.former_addresses.items() if address != layout.address)
@@ -100,24 +94,20 @@ def _protocol(transport: Transport) -> int:
     return PROTOCOLS[transport.name.lower()]
 
 
-def add_layout(batch: NftBatch, key: str, layout: MeshLayout) -> None:
-    """Add the mesh's nftables table, with its chains and empty sets, to `batch`. `key` identifies the node."""
-    table, device, tasks = table_name(key), names.mesh(key), names.prefix(key)
+def build_table(key: str, layout: MeshLayout, keys: Mapping[str, frozenset[bytes]]) -> NftTable:
+    """Return the mesh's nftables table. `key` identifies the node, and `keys` has the keys of all its sets."""
+    device, tasks = names.mesh(key), names.prefix(key)
     chains = {
-        "arrival": (NftBaseChain("filter", NetfilterHook.PREROUTING, -300), _arrival(layout, device, tasks)),
-        "input": (NftBaseChain("filter", NetfilterHook.INPUT, 0), _input(device)),
-        "forward": (NftBaseChain("filter", NetfilterHook.FORWARD, -1), _forward(layout, device, tasks)),
-        "departure": (NftBaseChain("filter", NetfilterHook.POSTROUTING, 300), _departure(layout, device, tasks)),
+        "arrival": NftChain(_arrival(layout, device, tasks), NftBaseChain("filter", NetfilterHook.PREROUTING, -300)),
+        "input": NftChain(_input(device), NftBaseChain("filter", NetfilterHook.INPUT, 0)),
+        "forward": NftChain(_forward(layout, device, tasks), NftBaseChain("filter", NetfilterHook.FORWARD, -1)),
+        "departure": NftChain(
+            _departure(layout, device, tasks), NftBaseChain("filter", NetfilterHook.POSTROUTING, 300)
+        ),
     }
     if layout.former_addresses:  # before the SNAT of published ports to the data address
-        chains["translate"] = (NftBaseChain("nat", NetfilterHook.POSTROUTING, 98), _translate(layout, device))
-    batch.add_table(table, table_comment(layout))
-    for nft_set in SETS:
-        batch.add_set(table, nft_set)
-    for chain, (base, rules) in chains.items():
-        batch.add_chain(table, chain, base)
-        for rule in rules:
-            batch.add_rule(table, chain, *rule)
+        chains["translate"] = NftChain(_translate(layout, device), NftBaseChain("nat", NetfilterHook.POSTROUTING, 98))
+    return NftTable(table_name(key), chains, {nft_set: keys[nft_set.name] for nft_set in SETS})
 
 
 def _arrival(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:

@@ -9,17 +9,21 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import Final
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
 
 import structlog
 
 from swarmpy.errors import SwarmError
 from swarmpy.util.aio.cancellation import run_to_completion
-from swarmpy.util.clock import Clock, wait_with_timeout
-from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, watch_removals
+from swarmpy.util.clock import Clock
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts, guarded_ports
 from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.repair_loop import keep_repaired
 from swarmpy.worker.network.view import NetworkView
+
+if TYPE_CHECKING:
+    from swarmpy.worker.machine.netfilter.table import TableSync
 
 PORTS_INTERVAL_S: Final = 0.2
 """The minimum time between two updates of the firewall's port sets. Each update reads the ports of all tasks."""
@@ -59,6 +63,12 @@ class MeshGuardSync:
         self._repair_needed = asyncio.Event()
         self._endpoints_changed = asyncio.Event()
 
+    @cached_property
+    def _table(self) -> TableSync:
+        from swarmpy.worker.machine.netfilter.table import TableSync
+
+        return TableSync()
+
     def wake(self) -> None:
         """Notify the loop that the endpoints have changed."""
         self._endpoints_changed.set()
@@ -86,27 +96,23 @@ class MeshGuardSync:
         while self.layout is None:
             self._layout_set.clear()
             await self._layout_set.wait()
-        with watch_removals(self._repair_needed.set):
-            async with asyncio.TaskGroup() as group:
-                group.create_task(self._repair())
-                group.create_task(self._follow_ports())
+        async with asyncio.TaskGroup() as group:
+            group.create_task(keep_repaired(self._repair, self._repair_needed, self._clock))
+            group.create_task(self._follow_ports())
 
     async def _repair(self) -> None:
-        while True:
-            self._repair_needed.clear()
-            async with self._kernel:
-                try:
-                    if self.layout is not None:
-                        await self._install(self.layout)
-                except SwarmError as error:
-                    self._report((f"the nftables rules of the mesh cannot be restored: {error.message}",))
-            await wait_with_timeout(self._clock, REPAIR_INTERVAL_S, self._repair_needed.wait())
-            await self._clock.sleep(SETTLE_S)
+        async with self._kernel:
+            try:
+                if self.layout is not None:
+                    await self._install(self.layout)
+            except SwarmError as error:
+                self._report((f"the nftables rules of the mesh cannot be restored: {error.message}",))
 
     async def _install(self, layout: MeshLayout) -> None:
         from swarmpy.worker.network.mesh.guards import install_guards
 
-        self._report(await run_to_completion(asyncio.to_thread(install_guards, self._key, layout, self._ports)))
+        install = asyncio.to_thread(install_guards, self._table, self._key, layout, self._ports)
+        self._report(await run_to_completion(install))
         self._is_installed = True
 
     def _report(self, problems: tuple[str, ...]) -> None:
@@ -130,7 +136,8 @@ class MeshGuardSync:
                 if ports != self._ports:
                     self._ports = ports
                     try:
-                        await run_to_completion(asyncio.to_thread(set_guarded_ports, self._key, layout, ports))
+                        update = asyncio.to_thread(set_guarded_ports, self._table, self._key, layout, ports)
+                        await run_to_completion(update)
                     except SwarmError as error:
                         _log.warning("mesh_ports_update_failed", error=error.message)
                         self._repair_needed.set()

@@ -4,20 +4,18 @@ The functions block, and act on the calling thread's network namespace.
 
 There are two guards, as each can fail alone. An `unreachable` route takes over while the device is gone, and survives
 `nft flush ruleset`. The nftables table (`guard_rules`) also holds against routing policies and more specific routes.
-The functions are idempotent, because all state is kept in the kernel.
+The functions are idempotent.
 """
 
 from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-import structlog
-
 from swarmpy.errors import Code
 from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import MessageType, NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.sock import Netfilter, NetfilterSocket
+from swarmpy.worker.machine.netfilter.table import NftTable, TableSync, delete_table
 from swarmpy.worker.machine.routes import MESH_GUARD_METRIC
 from swarmpy.worker.network.link import messages, names
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
@@ -26,14 +24,11 @@ from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
 from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
-from swarmpy.worker.network.nft.host_table import delete_table
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.nft.openings import MESH_INPUT
 
-_log = structlog.get_logger()
 
-
-def install_guards(key: str, layout: MeshLayout, ports: GuardedPorts | None = None) -> tuple[str, ...]:
+def install_guards(table: TableSync, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> tuple[str, ...]:
     """Install or repair the route, the table and the accept rules in other firewalls.
 
     Args:
@@ -48,18 +43,18 @@ def install_guards(key: str, layout: MeshLayout, ports: GuardedPorts | None = No
     """
     _set_route(layout.subnet)
     with NetfilterSocket.open() as sock:
-        _sync_table(sock, key, layout, ports)
+        table.sync(sock, _build_table(sock, key, layout, ports), verify=True)
         return _accept_rules(sock, key).ensure()
 
 
-def set_guarded_ports(key: str, layout: MeshLayout, ports: GuardedPorts) -> None:
+def set_guarded_ports(table: TableSync, key: str, layout: MeshLayout, ports: GuardedPorts) -> None:
     """Update only the mesh's nftables table and its port sets, which is cheaper than `install_guards`.
 
     Raises:
         SwarmError: the kernel rejects the change.
     """
     with NetfilterSocket.open() as sock:
-        _sync_table(sock, key, layout, ports)
+        table.sync(sock, _build_table(sock, key, layout, ports))
 
 
 def remove_guards(key: str) -> None:
@@ -96,27 +91,11 @@ def _guarded_subnets(rtnl: RtnetlinkSocket) -> set[IPv4Network]:
     return {route.destination for route in routes if route is not None and route.metric == MESH_GUARD_METRIC}
 
 
-def _sync_table(sock: Netfilter, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> None:
-    """Update the table's sets, or replace the table if its rules are outdated. Either is one atomic batch."""
-    table = guard_rules.table_name(key)
-    existing = {nft_set.name: _read_keys(sock, table, nft_set.name) for nft_set in guard_rules.SETS}
-    wanted = existing | guard_rules.set_keys(layout, ports)
-    batch = NftBatch()
-    batch.add_table(table)  # so that the delete cannot fail
-    batch.delete_table(table)
-    guard_rules.add_layout(batch, key, layout)
-    rules = sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
-    comment = next((row.comment for row in dump.tables(sock) if row.name == table), None)
-    if comment == guard_rules.table_comment(layout) and dump.count_rules(sock, table) == rules:
-        batch = NftBatch()
-    else:
-        _log.info("mesh_guards_installed", was=comment, is_now=guard_rules.table_comment(layout))
-        existing = dict.fromkeys(existing, frozenset())
-    for name, keys in wanted.items():
-        batch.delete_elements(table, name, map(NftSetElement, sorted(existing[name] - keys)))
-        batch.add_elements(table, name, map(NftSetElement, sorted(keys - existing[name])))
-    if batch:
-        sock.commit(batch)
+def _build_table(sock: Netfilter, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> NftTable:
+    keys = guard_rules.set_keys(layout, ports)
+    unknown = (nft_set.name for nft_set in guard_rules.SETS if nft_set.name not in keys)
+    existing = {name: _read_keys(sock, guard_rules.table_name(key), name) for name in unknown}
+    return guard_rules.build_table(key, layout, existing | keys)
 
 
 def _read_keys(sock: Netfilter, table: str, name: str) -> frozenset[bytes]:

@@ -5,13 +5,10 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from typing import Final
 
-from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import (
     NetfilterHook,
     NftBaseChain,
-    NftBatch,
     NftSet,
-    NftSetElement,
     NftSetField,
 )
 from swarmpy.worker.machine.netfilter.expressions import (
@@ -21,12 +18,11 @@ from swarmpy.worker.machine.netfilter.expressions import (
     DestinationNat,
     NftSetLookup,
 )
-from swarmpy.worker.machine.netfilter.matches import PROTOCOLS, destination, destination_port, protocol
+from swarmpy.worker.machine.netfilter.matches import PROTOCOLS, destination, destination_port, endpoint, protocol
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, replace_table
 
 TABLE: Final = "swarmpy-names"
-LAYOUT: Final = "swarmpy names 1"
-OUTPUT: Final = "output"
 SERVER: Final = "server"
 DNS_PORT: Final = 53
 
@@ -40,24 +36,13 @@ def redirect_dns(sock: Netfilter, server: IPv4Address, port: int) -> None:
     Raises:
         SwarmError: the kernel rejects the change.
     """
-    comment = f"{LAYOUT} {server}:{port}"
-    existing = next((row.comment for row in dump.tables(sock) if row.name == TABLE), None)
-    if existing == comment:
-        return
-    batch = NftBatch()
-    if existing is not None:
-        batch.delete_table(TABLE)
-    batch.add_table(TABLE, comment)
-    batch.add_set(TABLE, NftSet(SERVER, (NftSetField.ADDRESS,), (NftSetField.ADDRESS, NftSetField.PORT)))
-    where = server.packed + port.to_bytes(2) + bytes(2)
-    batch.add_elements(TABLE, SERVER, [NftSetElement(server.packed, where)])
-    batch.add_chain(TABLE, OUTPUT, NftBaseChain("nat", NetfilterHook.OUTPUT, -100))
+    servers = NftSet(SERVER, (NftSetField.ADDRESS,), (NftSetField.ADDRESS, NftSetField.PORT))
     to_dns_port = (destination_port(FIRST_REGISTER), CompareRegister(DNS_PORT.to_bytes(2)))
     redirect = (
         destination(),
         NftSetLookup(SERVER, into=FIRST_REGISTER),
         DestinationNat(FIRST_REGISTER, FIRST_WORD + 1),
     )
-    for number in PROTOCOLS.values():
-        batch.add_rule(TABLE, OUTPUT, *protocol(number), *to_dns_port, *redirect)
-    sock.commit(batch)
+    rules = [(*protocol(number), *to_dns_port, *redirect) for number in PROTOCOLS.values()]
+    output = NftChain(rules, NftBaseChain("nat", NetfilterHook.OUTPUT, -100))
+    replace_table(sock, NftTable(TABLE, {"output": output}, {servers: {server.packed: endpoint(server, port)}}))

@@ -15,7 +15,7 @@ from swarmpy.worker.machine.netfilter.batch import INET, NftBatch
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, Counter, NftVerdict, NftVerdictCode
 from swarmpy.worker.machine.netfilter.matches import in_interface
 from swarmpy.worker.machine.netfilter.sock import Netfilter
-from swarmpy.worker.network.nft.host_table import OUT_OF_SYNC_CODES
+from swarmpy.worker.machine.netfilter.table import OUT_OF_SYNC_CODES
 from swarmpy.worker.network.nft.openings import FirewallOpening
 
 TABLE: Final = "firewalld"

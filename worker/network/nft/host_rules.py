@@ -16,7 +16,7 @@ Each task has its own veth pair, whose host end starts with the node's prefix, a
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
@@ -24,10 +24,8 @@ from typing import Final, Literal
 
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS, PUBLIC_CLIENT_TOS, VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
-    MessageType,
     NetfilterHook,
     NftBaseChain,
-    NftBatch,
     NftSet,
     NftSetElement,
     NftSetField,
@@ -77,11 +75,9 @@ from swarmpy.worker.machine.netfilter.matches import (
     to_loopback,
     type_of_service,
 )
+from swarmpy.worker.machine.netfilter.table import Elements, NftChain
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.snapshot import PrivatePort
-
-LAYOUT: Final = 8
-"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 
 ANY_ADDRESS: Final = IPv4Address(0)
 PUBLISHED: Final = "published"
@@ -120,6 +116,7 @@ SETS: Final = (
 )
 
 _NOT_A_NODE: Final = (source(), NftSetLookup(NODES, inverted=True))
+_FROM_INTERNAL_ONLY: Final = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
 
 Transport = Literal["tcp", "udp"]
 HostPortKey = tuple[Transport, IPv4Address, int]
@@ -144,12 +141,6 @@ class EgressConfig:
     is_router: bool = True
     tunnel_device: str = ""
 
-    def comment(self) -> str:
-        """Return the table comment that identifies this configuration. A table with another comment is outdated."""
-        suffix = "" if self.is_router else ", no others"
-        tunnels = ", ".join(map(str, self.tunnel_ports)) + (" on the mesh" if self.tunnel_device else "")
-        return f"swarmpy layout {LAYOUT}, links {self.prefix}*{suffix}, addresses {self.pool}, tunnels {tunnels}"
-
 
 @dataclass(frozen=True, order=True)
 class HostPortForward:
@@ -169,134 +160,128 @@ class HostPortForward:
         return f"{self.transport} port {self.port} on {self.address}"
 
 
-def add_layout(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool = False) -> None:
-    """Add the table with its chains and sets, but no published ports, to `batch`.
+@lru_cache(maxsize=4)  # every change of a set describes the whole table
+def chains(links: EgressConfig, *, knows_nodes: bool) -> Mapping[str, NftChain]:
+    """Return the table's chains.
 
     Args:
         knows_nodes: whether the cluster's nodes are known. If not, private ports and VXLAN are open to other hosts.
     """
-    batch.add_table(table, links.comment())
-    for nft_set in SETS:
-        batch.add_set(table, nft_set)
-    _add_raw(batch, table, links, knows_nodes=knows_nodes)
-    _add_entrance(batch, table, links, knows_nodes=knows_nodes)
-    for chain, hook in (("prerouting", NetfilterHook.PREROUTING), ("output", NetfilterHook.OUTPUT)):
-        batch.add_chain(table, chain, NftBaseChain("nat", hook, -100))
-        _add_publishing(batch, table, chain)
-    _add_forward(batch, table, links)
-    _add_postrouting(batch, table, links)
+    return {
+        "raw": NftChain(_raw(links, knows_nodes=knows_nodes), NftBaseChain("filter", NetfilterHook.PREROUTING, -300)),
+        "entrance": NftChain(  # after conntrack, before NAT
+            _entrance(links, knows_nodes=knows_nodes), NftBaseChain("filter", NetfilterHook.PREROUTING, -150)
+        ),
+        "prerouting": NftChain(_publishing(), NftBaseChain("nat", NetfilterHook.PREROUTING, -100)),
+        "output": NftChain(_publishing(), NftBaseChain("nat", NetfilterHook.OUTPUT, -100)),
+        "forward": NftChain(_forward(links), NftBaseChain("filter", NetfilterHook.FORWARD, 0)),
+        "postrouting": NftChain(_postrouting(links), NftBaseChain("nat", NetfilterHook.POSTROUTING, 100)),
+    }
 
 
-def count_rules(links: EgressConfig, *, knows_nodes: bool) -> int:
-    """Return the table's expected number of rules, which does not depend on the published ports."""
-    batch = NftBatch()
-    add_layout(batch, "", links, knows_nodes=knows_nodes)
-    return sum(request.kind is MessageType.NEW_RULE for request in batch.requests)
-
-
-def _add_raw(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
+def _raw(links: EgressConfig, *, knows_nodes: bool) -> list[Expressions]:
     # Drop tasks' packets that have a loopback address. The links have route_localnet on, so that ports published on
     # loopback work, and a task could abuse that to reach the host's loopback-only services. Legitimate replies are not
     # affected, because they get their loopback address later, when NAT is reversed.
     from_task = in_interface(links.prefix)
-    batch.add_chain(table, "raw", NftBaseChain("filter", NetfilterHook.PREROUTING, -300))
-    batch.add_rule(table, "raw", *from_task, *to_loopback(), DROP)
-    batch.add_rule(table, "raw", *from_task, *from_loopback(), DROP)
+    rules: list[Expressions] = [(*from_task, *to_loopback(), DROP), (*from_task, *from_loopback(), DROP)]
     # Drop tasks' packets to the VXLAN ports, or a task could inject frames into any overlay network. Packets to the
     # port of encrypted networks would even be encrypted, because they leave with this node's address.
     for port in links.tunnel_ports:
-        to_tunnel = (destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
-        batch.add_rule(table, "raw", *from_task, *protocol(UDP), *to_tunnel, DROP)
+        to_tunnel = (*protocol(UDP), destination_port(FIRST_REGISTER), CompareRegister(port.to_bytes(2, "big")))
+        rules.append((*from_task, *to_tunnel, DROP))
         # Match only our VXLAN IDs, because other programs may use the same port, as Docker does during a migration.
         vni = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _VNI_OFFSET, 1)
         ours: Expressions = (vni, MaskRegister(_OUR_VNI_BIT), CompareRegister(_OUR_VNI_BIT), *destination_local())
         if links.tunnel_device:  # WireGuard has authenticated the sender
-            batch.add_rule(
-                table, "raw", *protocol(UDP), *to_tunnel, *not_in_interface(links.tunnel_device), *ours, DROP
-            )
+            rules.append((*to_tunnel, *not_in_interface(links.tunnel_device), *ours, DROP))
         elif knows_nodes:
-            batch.add_rule(table, "raw", *protocol(UDP), *to_tunnel, *_NOT_A_NODE, *ours, DROP)
+            rules.append((*to_tunnel, *_NOT_A_NODE, *ours, DROP))
+    return rules
 
 
-def _add_entrance(batch: NftBatch, table: str, links: EgressConfig, *, knows_nodes: bool) -> None:
-    chain = "entrance"
-    batch.add_chain(table, chain, NftBaseChain("filter", NetfilterHook.PREROUTING, -150))  # after conntrack, before NAT
-    batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # Block tasks from the cluster's private ports here: their packets leave with this node's address, which other nodes
-    # trust. This chain runs before DNAT, so connections to published ports are not affected.
+def _entrance(links: EgressConfig, *, knows_nodes: bool) -> list[Expressions]:
     from_task = in_interface(links.prefix)
-    batch.add_rule(table, chain, *from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP)
-    # Block this node's task ports on every local address. A task that runs without a container may listen on all
-    # addresses, including the one that other tasks use as their gateway.
-    is_own = NftSetLookup(OWN_TASK_PORTS, FIRST_WORD)
-    batch.add_rule(table, chain, *from_task, *LOAD_PORT, is_own, *destination_local(), DROP)
-    # Drop outbound traffic of tasks that are only on internal networks. The table in the task's namespace already
-    # rejects it, but a program with a raw socket can bypass that table.
-    enclosed = (LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET))
-    batch.add_rule(table, chain, *enclosed, destination(), NftSetLookup(GATEWAYS), ACCEPT)
-    batch.add_rule(table, chain, *enclosed, DROP)
+    rules: list[Expressions] = [
+        (*in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT),
+        # Block tasks from the cluster's private ports here: their packets leave with this node's address, which other
+        # nodes trust. This chain runs before DNAT, so connections to published ports are not affected.
+        (*from_task, *LOAD_DESTINATION, NftSetLookup(TASK_PORTS, FIRST_WORD), DROP),
+        # Block this node's task ports on every local address. A task that runs without a container may listen on all
+        # addresses, including the one that other tasks use as their gateway.
+        (*from_task, *LOAD_PORT, NftSetLookup(OWN_TASK_PORTS, FIRST_WORD), *destination_local(), DROP),
+        # Drop outbound traffic of tasks that are only on internal networks. The table in the task's namespace already
+        # rejects it, but a program with a raw socket can bypass that table.
+        (*_FROM_INTERNAL_ONLY, destination(), NftSetLookup(GATEWAYS), ACCEPT),
+        (*_FROM_INTERNAL_ONLY, DROP),
+    ]
     if knows_nodes:
         # Drop rather than reject, so that a new node that is not listed yet retransmits within a second.
-        batch.add_rule(table, chain, *LOAD_DESTINATION, NftSetLookup(PRIVATE, FIRST_WORD), *_NOT_A_NODE, DROP)
+        rules.append((*LOAD_DESTINATION, NftSetLookup(PRIVATE, FIRST_WORD), *_NOT_A_NODE, DROP))
+    return rules
 
 
-def _add_publishing(batch: NftBatch, table: str, chain: str) -> None:
-    word = FIRST_WORD
-    translate = DestinationNat(FIRST_REGISTER, word + 1)
-    batch.add_rule(table, chain, *LOAD_DESTINATION, NftSetLookup(PUBLISHED, into=FIRST_REGISTER), translate)
-    anywhere = (*destination_local(), LoadPacketMetadata(PacketMetadataKey.PROTOCOL, word), destination_port(word + 1))
-    batch.add_rule(table, chain, *anywhere, NftSetLookup(PUBLISHED_ANY, into=FIRST_REGISTER), translate)
+def _publishing() -> list[Expressions]:
+    translate = DestinationNat(FIRST_REGISTER, FIRST_WORD + 1)
+    return [
+        (*LOAD_DESTINATION, NftSetLookup(PUBLISHED, into=FIRST_REGISTER), translate),
+        (*destination_local(), *LOAD_PORT, NftSetLookup(PUBLISHED_ANY, into=FIRST_REGISTER), translate),
+    ]
 
 
-def _add_forward(batch: NftBatch, table: str, links: EgressConfig) -> None:
-    chain = "forward"
-    batch.add_chain(table, chain, NftBaseChain("filter", NetfilterHook.FORWARD, 0))
-    batch.add_rule(table, chain, *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)
-    # A task that is only on internal networks may reach its gateway, but DNAT must not take it on to another task.
-    batch.add_rule(
-        table, chain, LoadPacketMetadata(PacketMetadataKey.IN_INTERFACE), NftSetLookup(INTERNAL_ONLY_SET), DROP
-    )
-    batch.add_rule(table, chain, *out_interface(links.prefix), *destination_translated(), ACCEPT)
-    batch.add_rule(table, chain, source(), NftSetLookup(BRIDGED), destination(), NftSetLookup(BRIDGED), ACCEPT)
-    batch.add_rule(table, chain, *out_interface(links.prefix), DROP)
+def _forward(links: EgressConfig) -> list[Expressions]:
+    rules: list[Expressions] = [
+        (*in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT),
+        # A task that is only on internal networks may reach its gateway, but DNAT must not take it on to another task.
+        (*_FROM_INTERNAL_ONLY, DROP),
+        (*out_interface(links.prefix), *destination_translated(), ACCEPT),
+        (source(), NftSetLookup(BRIDGED), destination(), NftSetLookup(BRIDGED), ACCEPT),
+        (*out_interface(links.prefix), DROP),
+    ]
     if not links.is_router:
         others = (*not_in_interface(COMMON_PREFIX), *not_out_interface(COMMON_PREFIX))
-        batch.add_rule(table, chain, *others, *destination_untranslated(), DROP)
+        rules.append((*others, *destination_untranslated(), DROP))
+    return rules
 
 
-def _add_postrouting(batch: NftBatch, table: str, links: EgressConfig) -> None:
-    chain = "postrouting"
-    batch.add_chain(table, chain, NftBaseChain("nat", NetfilterHook.POSTROUTING, 100))
-    batch.add_rule(table, chain, *source_within(links.pool), *not_out_interface(links.prefix), Masquerade())
-    # Masquerade source addresses on node-local networks. They are not routable elsewhere, and a destination on the same
-    # network would reply directly, bypassing the host.
-    batch.add_rule(table, chain, source(), NftSetLookup(LOCAL_ADDRESSES_SET), Masquerade())
-    # Hairpin NAT: a task that connects to its own published port would drop a packet from its own address.
-    hairpin = (source(FIRST_WORD), destination(FIRST_WORD + 1), NftSetLookup(HAIRPIN_SET))
-    batch.add_rule(table, chain, *hairpin, Masquerade())
-    batch.add_rule(table, chain, *from_loopback(), *out_interface(links.prefix), Masquerade())
-    # Masquerade traffic to a task whose default route is a LAN router, or the task would reply through that router.
-    batch.add_rule(table, chain, destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade())
-    # A value in the IP type-of-service field marks the connections that are relayed for public clients. Trust that
-    # mark only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
+def _postrouting(links: EgressConfig) -> list[Expressions]:
     marked = (*type_of_service(PUBLIC_CLIENT_TOS), *out_interface(links.prefix))
-    for from_node in ((source(), NftSetLookup(NODES)), source_local()):
-        batch.add_rule(table, chain, *marked, *from_node, LoadConstant(PUBLIC_CLIENT_ADDRESS.packed), SourceNat())
+    mask = (LoadConstant(PUBLIC_CLIENT_ADDRESS.packed), SourceNat())
+    return [
+        (*source_within(links.pool), *not_out_interface(links.prefix), Masquerade()),
+        # Masquerade source addresses on node-local networks. They are not routable elsewhere, and a destination on the
+        # same network would reply directly, bypassing the host.
+        (source(), NftSetLookup(LOCAL_ADDRESSES_SET), Masquerade()),
+        # Hairpin NAT: a task that connects to its own published port would drop a packet from its own address.
+        (source(FIRST_WORD), destination(FIRST_WORD + 1), NftSetLookup(HAIRPIN_SET), Masquerade()),
+        (*from_loopback(), *out_interface(links.prefix), Masquerade()),
+        # Masquerade traffic to a task whose default route is a LAN router, or the task would reply through that router.
+        (destination(), NftSetLookup(LAN_ROUTED_SET), Masquerade()),
+        # A value in the IP type-of-service field marks the connections that are relayed for public clients. Trust that
+        # mark only from a node, or any client could hide its address. Outside a swarm, NODES is empty.
+        (*marked, source(), NftSetLookup(NODES), *mask),
+        (*marked, *source_local(), *mask),
+    ]
 
 
 def port_key(publication: HostPortForward) -> HostPortKey:
     return publication.transport, publication.address, publication.port
 
 
-def publication_elements(publications: Iterable[HostPortForward]) -> dict[str, list[NftSetElement]]:
-    """Return the elements for the published port maps and the private port set, by set name."""
-    found: dict[str, list[NftSetElement]] = {PUBLISHED: [], PUBLISHED_ANY: [], PRIVATE: []}
+def publication_elements(publications: Iterable[HostPortForward]) -> dict[str, Elements]:
+    """Return the elements of the maps and sets that describe published ports, by set name."""
+    on_address, on_any, private, hairpins = {}, {}, set(), set()
     for publication in publications:
-        name, element = publication_element(publication)
-        found[name].append(element)
+        key = destination_key(publication.address, PROTOCOLS[publication.transport], publication.port)
+        value = endpoint(publication.target, publication.target_port)
+        if publication.address == ANY_ADDRESS:
+            on_any[key[len(ANY_ADDRESS.packed) :]] = value
+        else:
+            on_address[key] = value
         if publication.private:
-            found[PRIVATE].append(NftSetElement(element.key))
-    return found
+            private.add(key)
+        hairpins.add(publication.target.packed * 2)
+    return {PUBLISHED: on_address, PUBLISHED_ANY: on_any, PRIVATE: private, HAIRPIN_SET: hairpins}
 
 
 @lru_cache(maxsize=65536)  # every change to a task's ports encodes those of all tasks
@@ -306,20 +291,6 @@ def task_port_key(port: PrivatePort) -> bytes | None:
         return destination_key(IPv4Address(port.address), PROTOCOLS[port.transport.name.lower()], port.port)
     except AddressValueError:
         return None
-
-
-def hairpin_element(target: IPv4Address) -> NftSetElement:
-    """Return the set element that matches a task connecting to its own published port (hairpin NAT)."""
-    return NftSetElement(target.packed * 2)
-
-
-def publication_element(publication: HostPortForward) -> tuple[str, NftSetElement]:
-    """Return the name of the map for a published port, and the port's element in it."""
-    key = destination_key(publication.address, PROTOCOLS[publication.transport], publication.port)
-    value = endpoint(publication.target, publication.target_port)
-    if publication.address == ANY_ADDRESS:
-        return PUBLISHED_ANY, NftSetElement(key[len(ANY_ADDRESS.packed) :], value)
-    return PUBLISHED, NftSetElement(key, value)
 
 
 def read_publication(element: NftSetElement) -> HostPortForward:

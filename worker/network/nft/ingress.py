@@ -18,17 +18,16 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import (
     NetfilterHook,
     NftBaseChain,
     NftBatch,
     NftSet,
-    NftSetElement,
     NftSetField,
 )
 from swarmpy.worker.machine.netfilter.expressions import (
@@ -61,23 +60,25 @@ from swarmpy.worker.machine.netfilter.expressions import (
 from swarmpy.worker.machine.netfilter.matches import (
     ICMP,
     LOAD_DESTINATION,
+    LOAD_PORT,
     PROTOCOLS,
     TCP,
     UDP,
+    Expressions,
     destination_key,
     destination_local,
-    destination_port,
     destination_translated,
     protocol,
+    protocol_port_key,
     source_port,
     source_within,
     to_loopback,
 )
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import Elements, NftChain, NftTable, TableSync, delete_table
 from swarmpy.worker.network.nft import late_responses
 from swarmpy.worker.network.nft.conntrack import UdpConntrackEntry
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, Transport
-from swarmpy.worker.network.nft.host_table import delete_table
 
 PREFIX: Final = "swarmpy_ports_"
 PORTS: Final = "ports"
@@ -177,7 +178,8 @@ class IngressNftTable:
         self._data_address = data_address
         self._table = PREFIX + key
         self._ports: dict[IngressPort, tuple[DnatTarget, ...]] = {}
-        self._exists = False
+        self._port_chains: dict[str, NftChain] = {}
+        self._kernel = TableSync()
         self._has_timeouts = True
 
     @property
@@ -185,43 +187,34 @@ class IngressNftTable:
         """The ports currently in the table, with their backends."""
         return self._ports
 
-    def rebuild(self, ports: Ports) -> None:
-        """Replace the table with a new one that has these ports.
+    def sync(self, ports: Ports, *, verify: bool = False) -> None:
+        """Atomically set the full list of ports. Unchanged ports are not touched.
 
         Raises:
             SwarmError: the kernel rejects the change.
         """
         try:
-            self._replace(ports)
+            self._sync(ports, verify=verify)
         except SwarmError:
-            if not self._has_timeouts:
+            if not self._has_timeouts or self._kernel.installed is not None:
                 raise
-            self._has_timeouts = False  # the kernel may lack conntrack timeout objects
-            self._replace(ports)
-        self._ports, self._exists = dict(ports), True
+            self._has_timeouts, self._port_chains = False, {}  # the kernel may lack conntrack timeout objects
+            self._sync(ports, verify=verify)
 
-    def _replace(self, ports: Ports) -> None:
-        batch = NftBatch()
-        batch.add_table(self._table)  # so that the delete cannot fail
-        batch.delete_table(self._table)
-        self._add_layout(batch)
-        self._change(batch, {}, ports)
-        self._sock.commit(batch)
-
-    def sync(self, ports: Ports) -> None:
-        """Atomically set the full list of ports. Unchanged ports are not touched.
-
-        Raises:
-            SwarmError: the kernel rejects the change, for example after an external modification. `rebuild` fixes that.
-        """
-        if not self._exists:
-            self.rebuild(ports)
-            return
-        batch = NftBatch()
-        self._change(batch, self._ports, ports)
-        if batch:
-            self._sock.commit(batch)
-        self._ports = dict(ports)
+    def _sync(self, ports: Ports, *, verify: bool) -> None:
+        port_chains = {}
+        for entry, targets in ports.items():
+            unchanged = self._port_chains.get(chain(entry)) if self._ports.get(entry) == targets else None
+            port_chains[chain(entry)] = unchanged or NftChain(self._port_rules(entry, targets))
+        elements = _elements(ports)
+        sets = {nft_set: elements[nft_set.name] for nft_set in _SETS}
+        timeouts = {}
+        if self._has_timeouts:
+            sets |= dict.fromkeys(late_responses.SETS, frozenset())
+            timeouts = {SHORT_TIME_WAIT: (TCP, {TIME_WAIT: TIME_WAIT_S}), **late_responses.TIMEOUTS}
+        chains = {**_base_chains(self._data_address, has_timeouts=self._has_timeouts), **port_chains}
+        self._kernel.sync(self._sock, NftTable(self._table, chains, sets, timeouts=timeouts), verify=verify)
+        self._ports, self._port_chains = dict(ports), port_chains
 
     def expect_responses(self, flows: Iterable[UdpConntrackEntry]) -> None:
         """Keep delivering these flows' responses for `late_responses.GRACE_PERIOD_S`.
@@ -229,7 +222,7 @@ class IngressNftTable:
         Call this before deleting the flows' conntrack entries.
 
         Raises:
-            SwarmError: the kernel rejects the change, for example after an external modification. `rebuild` fixes that.
+            SwarmError: the kernel rejects the change, for example after an external modification. `ensure` fixes that.
         """
         batch = NftBatch()
         if self._has_timeouts:
@@ -237,118 +230,74 @@ class IngressNftTable:
         self._sock.commit(batch)
 
     def ensure(self) -> None:
-        """Recreate the table if it was deleted externally, for example by `nft flush ruleset`.
+        """Restore the table if it was changed externally, for example by `nft flush ruleset`.
 
         Raises:
             SwarmError: the kernel rejects the change.
         """
-        if self._exists and all(row.name != self._table for row in dump.tables(self._sock)):
-            self.rebuild(self._ports)
+        if self._ports or self._kernel.installed is not None:
+            self.sync(self._ports, verify=True)
 
     def remove(self) -> None:
         """Delete the table, if it exists."""
         delete_table(self._sock, self._table)
-        self._ports, self._exists = {}, False
+        self._ports, self._kernel = {}, TableSync()
 
-    def _add_layout(self, batch: NftBatch) -> None:
-        table = self._table
-        batch.add_table(table)
-        for nft_set in _SETS:
-            batch.add_set(table, nft_set)
-        if self._has_timeouts:
-            batch.add_timeouts(table, SHORT_TIME_WAIT, TCP, {TIME_WAIT: TIME_WAIT_S})
-            late_responses.add_layout(batch, table)
-        self._add_dispatch_chains(batch)
-        batch.add_chain(
-            table, "postrouting", NftBaseChain("nat", NetfilterHook.POSTROUTING, 99)
-        )  # before the host table's masquerade
-        if self._has_timeouts:
-            batch.add_chain(table, "input", NftBaseChain("nat", NetfilterHook.INPUT, 99))
-            for chain in ("input", "postrouting"):
-                batch.add_rule(table, chain, *late_responses.FROM_PORT)
-        ours = (LoadConstant(self._data_address.packed), SourceNat())
-        batch.add_rule(
-            table, "postrouting", *destination_translated(), *LOAD_DESTINATION, NftSetLookup(REMOTE, FIRST_WORD), *ours
-        )
-        for chain, hook in (("refused", NetfilterHook.PREROUTING), ("unreachable", NetfilterHook.OUTPUT)):
-            batch.add_chain(table, chain, NftBaseChain("filter", hook, -150))  # after conntrack has dropped the entry
-            for refusal in _REJECTION_MATCHES:
-                batch.add_rule(table, chain, *refusal, *_DNATED_TCP, DROP)
-
-    def _add_dispatch_chains(self, batch: NftBatch) -> None:
-        """Add the prerouting and output chains, which dispatch to the per-port chains."""
-        table = self._table
-        number = (LoadPacketMetadata(PacketMetadataKey.PROTOCOL, FIRST_WORD), destination_port(FIRST_WORD + 1))
-        for chain, hook in (("prerouting", NetfilterHook.PREROUTING), ("output", NetfilterHook.OUTPUT)):
-            batch.add_chain(table, chain, NftBaseChain("nat", hook, -99))
-            if self._has_timeouts:
-                batch.add_rule(table, chain, *late_responses.TO_CLIENT)
-                if hook is NetfilterHook.OUTPUT:
-                    batch.add_rule(table, chain, *_BALANCER_RESPONSES)
-            if hook is NetfilterHook.OUTPUT and not self._data_address.is_loopback:
-                # A packet to a loopback address has a loopback source, so DNAT cannot send it off the host. The
-                # userspace load balancer handles it instead.
-                batch.add_rule(table, chain, *to_loopback(), ACCEPT)
-            lookup = NftSetLookup(PORTS, FIRST_WORD, into=VERDICT_REGISTER)
-            batch.add_rule(table, chain, *destination_local(), *LOAD_DESTINATION, lookup)
-            lookup = NftSetLookup(PORTS_ANY, FIRST_WORD, into=VERDICT_REGISTER)
-            batch.add_rule(table, chain, *destination_local(), *number, lookup)
-
-    def _change(self, batch: NftBatch, current: Ports, wanted: Ports) -> None:
-        for name, keys in ((REMOTE, _remote), (PORT_NUMBERS, _numbers)):
-            gone, new = keys(current), keys(wanted)
-            batch.delete_elements(self._table, name, [NftSetElement(key) for key in sorted(gone - new)])
-            batch.add_elements(self._table, name, [NftSetElement(key) for key in sorted(new - gone)])
-        for entry in sorted(current.keys() - wanted.keys()):
-            name, key = _key(entry)
-            batch.delete_elements(self._table, name, [NftSetElement(key)])
-            batch.flush_chain(self._table, chain(entry))
-            batch.delete_chain(self._table, chain(entry))
-        for entry, targets in sorted(wanted.items()):
-            if current.get(entry) == targets:
-                continue
-            if entry in current:
-                batch.flush_chain(self._table, chain(entry))
-            else:
-                batch.add_chain(self._table, chain(entry))
-            self._add_targets(batch, entry, targets)
-            if entry not in current:
-                name, key = _key(entry)
-                batch.add_elements(
-                    self._table, name, [NftSetElement(key, NftVerdict(NftVerdictCode.GOTO, chain(entry)))]
-                )
-
-    def _add_targets(self, batch: NftBatch, entry: IngressPort, targets: tuple[DnatTarget, ...]) -> None:
-        for network in entry.excluded:
-            batch.add_rule(self._table, chain(entry), *source_within(network), ACCEPT)
+    def _port_rules(self, entry: IngressPort, targets: tuple[DnatTarget, ...]) -> list[Expressions]:
+        rules: list[Expressions] = [(*source_within(network), ACCEPT) for network in entry.excluded]
+        brief = (ConntrackTimeoutRef(SHORT_TIME_WAIT),) if self._has_timeouts and entry.transport == "tcp" else ()
+        # The protocol was already matched, but `nft` cannot parse a rule with a port and no protocol match.
+        known = protocol(PROTOCOLS[entry.transport])
+        is_next, translate = CompareRegister(native(0)), DestinationNat(FIRST_REGISTER, _PORT_REGISTER)
         for number, target in enumerate(targets):
-            round_robin = (NumberGenerator(len(targets) - number), CompareRegister(native(0)))
             address = LoadConstant(target.address.packed, FIRST_REGISTER)
             port = LoadConstant(target.port.to_bytes(2, "big"), _PORT_REGISTER)
-            to = (address, port, DestinationNat(FIRST_REGISTER, _PORT_REGISTER))
-            brief = (ConntrackTimeoutRef(SHORT_TIME_WAIT),) if self._has_timeouts and entry.transport == "tcp" else ()
-            # The protocol was already matched, but `nft` cannot parse a rule with a port and no protocol match.
-            known = protocol(PROTOCOLS[entry.transport])
-            batch.add_rule(self._table, chain(entry), *round_robin, *known, *brief, *to)
+            rules.append((NumberGenerator(len(targets) - number), is_next, *known, *brief, address, port, translate))
+        return rules
+
+
+@lru_cache(maxsize=2)
+def _base_chains(data_address: IPv4Address, *, has_timeouts: bool) -> Mapping[str, NftChain]:
+    to_client: list[Expressions] = [late_responses.TO_CLIENT] if has_timeouts else []
+    from_port: list[Expressions] = [late_responses.FROM_PORT] if has_timeouts else []
+    output = [*to_client, _BALANCER_RESPONSES] if has_timeouts else []
+    if not data_address.is_loopback:
+        # A packet to a loopback address has a loopback source, so DNAT cannot send it off the host. The userspace load
+        # balancer handles it instead.
+        output.append((*to_loopback(), ACCEPT))
+    dispatch: list[Expressions] = [
+        (*destination_local(), *LOAD_DESTINATION, NftSetLookup(PORTS, FIRST_WORD, into=VERDICT_REGISTER)),
+        (*destination_local(), *LOAD_PORT, NftSetLookup(PORTS_ANY, FIRST_WORD, into=VERDICT_REGISTER)),
+    ]
+    to_remote = (*destination_translated(), *LOAD_DESTINATION, NftSetLookup(REMOTE, FIRST_WORD))
+    from_node = (*to_remote, LoadConstant(data_address.packed), SourceNat())
+    refusals = [(*refusal, *_DNATED_TCP, DROP) for refusal in _REJECTION_MATCHES]
+    return {
+        "prerouting": NftChain([*to_client, *dispatch], NftBaseChain("nat", NetfilterHook.PREROUTING, -99)),
+        "output": NftChain([*output, *dispatch], NftBaseChain("nat", NetfilterHook.OUTPUT, -99)),
+        # This runs before the host table's masquerade.
+        "postrouting": NftChain([*from_port, from_node], NftBaseChain("nat", NetfilterHook.POSTROUTING, 99)),
+        "input": NftChain(from_port, NftBaseChain("nat", NetfilterHook.INPUT, 99)),
+        # These run after conntrack has dropped the entry.
+        "refused": NftChain(refusals, NftBaseChain("filter", NetfilterHook.PREROUTING, -150)),
+        "unreachable": NftChain(refusals, NftBaseChain("filter", NetfilterHook.OUTPUT, -150)),
+    }
 
 
 def chain(entry: IngressPort) -> str:
     return f"port-{entry.address}-{entry.port}-{entry.transport}"
 
 
-def _remote(ports: Ports) -> set[bytes]:
-    return {
-        destination_key(target.address, PROTOCOLS[entry.transport], target.port)
-        for entry, targets in ports.items()
-        for target in targets
-        if target.remote
-    }
-
-
-def _numbers(ports: Ports) -> set[bytes]:
-    return {_key(IngressPort(ANY_ADDRESS, entry.port, entry.transport))[1] for entry in ports}
-
-
-def _key(entry: IngressPort) -> tuple[str, bytes]:
-    key = destination_key(entry.address, PROTOCOLS[entry.transport], entry.port)
-    return (PORTS_ANY, key[len(ANY_ADDRESS.packed) :]) if entry.address == ANY_ADDRESS else (PORTS, key)
+def _elements(ports: Ports) -> dict[str, Elements]:
+    """Return the elements of `_SETS`, by set name."""
+    on_address, on_any, remote, numbers = {}, {}, set[bytes](), set()
+    for entry, targets in ports.items():
+        transport, verdict = PROTOCOLS[entry.transport], NftVerdict(NftVerdictCode.GOTO, chain(entry))
+        number = protocol_port_key(transport, entry.port)
+        numbers.add(number)
+        if entry.address == ANY_ADDRESS:
+            on_any[number] = verdict
+        else:
+            on_address[entry.address.packed + number] = verdict
+        remote.update(destination_key(target.address, transport, target.port) for target in targets if target.remote)
+    return {PORTS: on_address, PORTS_ANY: on_any, REMOTE: remote, PORT_NUMBERS: numbers}

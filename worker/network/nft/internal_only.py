@@ -10,15 +10,13 @@ from collections.abc import Iterable
 from ipaddress import IPv4Address
 from typing import Final
 
-from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftBatch
+from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, CT_NEW, Reject
 from swarmpy.worker.machine.netfilter.matches import in_state, out_interface, to_address
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, delete_table, replace_table
 
 TABLE: Final = "swarmpy-enclosure"
-LAYOUT: Final = "swarmpy enclosure 2"
-OUTPUT: Final = "output"
 
 
 def block_outbound(sock: Netfilter, interface: str, gateways: Iterable[IPv4Address] = ()) -> None:
@@ -31,21 +29,11 @@ def block_outbound(sock: Netfilter, interface: str, gateways: Iterable[IPv4Addre
     Raises:
         SwarmError: the kernel rejects the change.
     """
-    others = sorted(gateways)
-    comment = " ".join((LAYOUT, interface, *map(str, others)))
-    existing = _comment(sock)
-    if existing == comment:
-        return
-    batch = NftBatch()
-    if existing is not None:
-        batch.delete_table(TABLE)
-    batch.add_table(TABLE, comment)
-    batch.add_chain(TABLE, OUTPUT, NftBaseChain("filter", NetfilterHook.OUTPUT, 0))
-    for gateway in others:
-        batch.add_rule(TABLE, OUTPUT, *to_address(gateway), ACCEPT)
+    allowed = [(*to_address(gateway), ACCEPT) for gateway in sorted(gateways)]
     # The NUL terminator makes this an exact match rather than a prefix match.
-    batch.add_rule(TABLE, OUTPUT, *out_interface(f"{interface}\0"), *in_state(CT_NEW), Reject())
-    sock.commit(batch)
+    rejected = (*out_interface(f"{interface}\0"), *in_state(CT_NEW), Reject())
+    output = NftChain([*allowed, rejected], NftBaseChain("filter", NetfilterHook.OUTPUT, 0))
+    replace_table(sock, NftTable(TABLE, {"output": output}))
 
 
 def allow_outbound(sock: Netfilter) -> None:
@@ -54,12 +42,4 @@ def allow_outbound(sock: Netfilter) -> None:
     Raises:
         SwarmError: the kernel rejects the change.
     """
-    if _comment(sock) is not None:
-        batch = NftBatch()
-        batch.delete_table(TABLE)
-        sock.commit(batch)
-
-
-def _comment(sock: Netfilter) -> str | None:
-    """Return the table's comment, or None if the table does not exist."""
-    return next((row.comment for row in dump.tables(sock) if row.name == TABLE), None)
+    delete_table(sock, TABLE)

@@ -10,12 +10,11 @@ Internal-only tasks need no rule, because their links have no IPv6.
 
 from __future__ import annotations
 
-import zlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
-from swarmpy.worker.machine.netfilter.batch import IPV6, NetfilterHook, NftBaseChain, NftBatch, NftSet, NftSetField
+from swarmpy.worker.machine.netfilter.batch import IPV6, NetfilterHook, NftBaseChain, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
     CT_ESTABLISHED,
@@ -55,12 +54,11 @@ from swarmpy.worker.machine.netfilter.matches import (
     protocol_port_key,
     tcp_syn,
 )
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.nft.host_rules import OWN_TASK_PORTS, TASK_PORTS
 from swarmpy.worker.network.snapshot import PrivatePort
 
-LAYOUT: Final = 1
-"""Increment on every change to the chains and rules below, so that tables of older versions are replaced."""
 SETS: Final = (
     NftSet(TASK_PORTS, (NftSetField.IPV6_ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
     NftSet(OWN_TASK_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
@@ -88,10 +86,6 @@ class Ipv6Layout(NamedTuple):
     is_router: bool
     routing_interfaces: tuple[str, ...]
 
-    def comment(self) -> str:
-        """Return the table comment that identifies these rules. A table with another comment is outdated."""
-        return f"swarmpy layout {LAYOUT}, links {self.prefix}*, settings {zlib.crc32(repr(self).encode()):08x}"
-
 
 def set_keys(ports: Iterable[PrivatePort], data_address: str) -> dict[str, frozenset[bytes]]:
     """Return the keys of the table's sets, by name, for the private ports of the whole cluster."""
@@ -102,24 +96,15 @@ def set_keys(ports: Iterable[PrivatePort], data_address: str) -> dict[str, froze
     }
 
 
-def build_table(table: str, layout: Ipv6Layout) -> NftBatch:
-    """Return a batch that atomically replaces the table. Its sets are empty."""
-    batch = NftBatch(family=IPV6)
-    batch.add_table(table)  # so that the delete cannot fail
-    batch.delete_table(table)
-    batch.add_table(table, layout.comment())
-    for nft_set in SETS:
-        batch.add_set(table, nft_set)
+def build_table(name: str, layout: Ipv6Layout, keys: Mapping[str, frozenset[bytes]]) -> NftTable:
+    """Return the table. `keys` is the result of `set_keys`."""
     masquerade = (*in_interface(layout.prefix), Masquerade())
-    for chain, base, rules in (
-        ("entrance", NftBaseChain("filter", NetfilterHook.PREROUTING, -150), _entrance(layout)),
-        ("forward", NftBaseChain("filter", NetfilterHook.FORWARD, 0), _forward(layout)),
-        ("postrouting", NftBaseChain("nat", NetfilterHook.POSTROUTING, 100), [masquerade]),
-    ):
-        batch.add_chain(table, chain, base)
-        for rule in rules:
-            batch.add_rule(table, chain, *rule)
-    return batch
+    chains = {
+        "entrance": NftChain(_entrance(layout), NftBaseChain("filter", NetfilterHook.PREROUTING, -150)),
+        "forward": NftChain(_forward(layout), NftBaseChain("filter", NetfilterHook.FORWARD, 0)),
+        "postrouting": NftChain([masquerade], NftBaseChain("nat", NetfilterHook.POSTROUTING, 100)),
+    }
+    return NftTable(name, chains, {nft_set: keys[nft_set.name] for nft_set in SETS}, IPV6)
 
 
 def _entrance(layout: Ipv6Layout) -> list[Expressions]:

@@ -42,6 +42,11 @@ LATE_CLIENTS: Final = "late_clients"
 LATE_PORTS: Final = "late_ports"
 _UNANSWERED, _ANSWERED = 0, 1
 _ENDPOINT: Final = (NftSetField.ADDRESS, NftSetField.PORT)
+TIMEOUTS: Final = {ZERO_TIMEOUT: (UDP, {_UNANSWERED: 0, _ANSWERED: 0})}
+SETS: Final = tuple(
+    NftSet(name, (*_ENDPOINT, *_ENDPOINT), _ENDPOINT, lasting_ms=round(GRACE_PERIOD_S * 1000))
+    for name in (LATE_CLIENTS, LATE_PORTS)
+)
 _TASK: Final = (*protocol(UDP), source(FIRST_WORD), source_port(FIRST_WORD + 1))
 _UNTRACKED: Final = ConntrackTimeoutRef(ZERO_TIMEOUT)
 TO_CLIENT: Final[Expressions] = (
@@ -65,13 +70,6 @@ FROM_PORT: Final[Expressions] = (
 
 It matches on the original destination, because `TO_CLIENT` may have rewritten it.
 """
-
-
-def add_layout(batch: NftBatch, table: str) -> None:
-    """Add the timeout object and maps that `TO_CLIENT` and `FROM_PORT` use."""
-    batch.add_timeouts(table, ZERO_TIMEOUT, UDP, {_UNANSWERED: 0, _ANSWERED: 0})
-    for name in (LATE_CLIENTS, LATE_PORTS):
-        batch.add_set(table, NftSet(name, (*_ENDPOINT, *_ENDPOINT), _ENDPOINT, lasting_ms=round(GRACE_PERIOD_S * 1000)))
 
 
 def expect(batch: NftBatch, table: str, flows: Iterable[UdpConntrackEntry]) -> None:

@@ -11,22 +11,10 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter import dump
-from swarmpy.worker.machine.netfilter.batch import NftBatch
 from swarmpy.worker.machine.netfilter.sock import Netfilter
-from swarmpy.worker.network.nft.host_table import OUT_OF_SYNC_CODES, delete_table
+from swarmpy.worker.machine.netfilter.table import delete_table, has_rules, replace_table, update_table
 from swarmpy.worker.network.nft.vip import Vip, VipPort, WithdrawnBackends
-from swarmpy.worker.network.nft.vip_rules import (
-    BACKENDS,
-    TABLE,
-    VIPS,
-    add_layout,
-    change,
-    count_rules,
-    read,
-    renumber,
-    set_ports,
-    table_comment,
-)
+from swarmpy.worker.network.nft.vip_rules import BACKENDS, TABLE, VIPS, read, renumber, vip_table
 
 log = structlog.get_logger()
 
@@ -41,13 +29,11 @@ class VipTable:
     Args:
         sock: a netfilter socket in the task's namespace.
         rng: shuffles the backends, so that not all tasks start with the same one.
-        names_port: the port to redirect port 53 of `DNS_ADDRESS` to; 0 for no redirect.
     """
 
-    def __init__(self, sock: Netfilter, *, rng: random.Random, names_port: int = 0) -> None:
+    def __init__(self, sock: Netfilter, *, rng: random.Random) -> None:
         self._sock = sock
         self._rng = rng
-        self._dns_port = names_port
         self._is_known = False  # false until the table has been read or created
         self._vips: dict[IPv4Address, list[IPv4Address]] = {}
         self._ports: dict[IPv4Address, tuple[VipPort, ...]] = {}
@@ -70,33 +56,12 @@ class VipTable:
         Raises:
             SwarmError: the kernel rejects the change.
         """
-        comment = next((row.comment for row in dump.tables(self._sock) if row.name == TABLE), None)
-        found = {} if comment is None else self._read()
+        found = {} if dump.table(self._sock, TABLE) is None else self._read()
         wanted = self._vips if self._is_known else found or {}
-        rules = count_rules(wanted, self._ports, self._dns_port)
-        is_intact = comment == table_comment(self._dns_port) and dump.count_rules(self._sock, TABLE) == rules
-        if is_intact and found == wanted:
-            self._remember(found)
-            return
-        if comment is not None or self._is_known:
-            log.warning("nftables_table_rebuilt", table=TABLE, was=comment, is_now=table_comment(self._dns_port))
-        self._rebuild(wanted)
-
-    def _rebuild(self, vips: Mapping[IPv4Address, list[IPv4Address]]) -> None:
-        """Atomically replace the table with one that has these VIPs."""
-        batch = NftBatch()
-        batch.add_table(TABLE)  # so that the delete cannot fail
-        batch.delete_table(TABLE)
-        add_layout(batch, self._dns_port)
-        for vip, backends in vips.items():
-            change(batch, vip, None, backends)
-        set_ports(batch, self._ports)
-        self._sock.commit(batch)
-        self._remember(vips)
-
-    def _remember(self, vips: Mapping[IPv4Address, list[IPv4Address]]) -> None:
-        self._is_known = True
-        self._vips = dict(vips)
+        table = vip_table(wanted, self._ports)
+        if found != wanted or not has_rules(self._sock, table):
+            replace_table(self._sock, table)
+        self._vips, self._is_known = wanted, True
 
     def _read(self) -> dict[IPv4Address, list[IPv4Address]] | None:
         try:
@@ -133,19 +98,12 @@ class VipTable:
                 ports[vip.address] = vip.ports
             else:
                 ports.pop(vip.address, None)
-        batch = NftBatch()
-        if ports != self._ports:
-            set_ports(batch, ports)
-        for address, backends in wanted.items():
-            change(batch, address, self._vips.get(address), backends)
-        try:
-            self._sock.commit(batch)
-        except SwarmError as error:
-            if error.code not in OUT_OF_SYNC_CODES:
-                raise
-            log.warning("nftables_table_out_of_sync", table=TABLE, error=error.message)
-            self._rebuild(self._vips)
-            self._sock.commit(batch)
+        old = {address: self._vips[address] for address in wanted if address in self._vips}
+        new = {address: backends for address, backends in wanted.items() if backends is not None}
+        old_ports, new_ports = ({}, {}) if ports == self._ports else (self._ports, ports)
+        if not update_table(self._sock, vip_table(old, old_ports, new), vip_table(new, new_ports, old)):
+            kept = {address: backends for address, backends in self._vips.items() if address not in wanted}
+            replace_table(self._sock, vip_table(kept | new, ports))
         before = {address: self.destinations(address) for address in wanted}
         self._ports = ports
         for address, backends in wanted.items():
@@ -171,6 +129,4 @@ class VipTable:
     def remove(self) -> None:
         """Delete the table, if it exists."""
         delete_table(self._sock, TABLE)
-        self._remember({})
-        self._ports = {}
-        self._is_known = False
+        self._vips, self._ports, self._is_known = {}, {}, False

@@ -37,7 +37,7 @@ class RecordingGuard(PortGuard):
         super().__init__("key", directory / "guarded", saved, lambda: tasks, recovered, FakeClock(), passes_ufw=True)
         self.plan, self.is_broken = GuardPlan(), False
 
-    def _install(self, plan, installed, ports):
+    def _install(self, plan, installed, ports, *, verify):
         if self.is_broken:
             raise precondition("no nf_tables")
         self.plan = plan

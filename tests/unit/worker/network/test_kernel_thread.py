@@ -10,7 +10,8 @@ from typing import cast
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.network.host_network import HostNetwork
-from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S, SETTLE_S, NetworkThread
+from swarmpy.worker.network.kernel_thread import NetworkThread
+from swarmpy.worker.network.repair_loop import REPAIR_INTERVAL_S, SETTLE_S
 from tests.support.clock import FakeClock, settle
 
 

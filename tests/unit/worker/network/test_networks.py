@@ -17,13 +17,13 @@ from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.networking.network import NetworkRow
 from swarmpy.worker.network import host_network
-from swarmpy.worker.network.kernel_thread import REPAIR_INTERVAL_S
 from swarmpy.worker.network.link.paths import VXLAN_PORT, NodeNetworkConfig, load_vxlan_port
 from swarmpy.worker.network.link.pool import pick_subnet
 from swarmpy.worker.network.link.veth import VethPair
 from swarmpy.worker.network.networks import REPAIR_DELAY_S, NodeNetworks
 from swarmpy.worker.network.port_publisher import DnatRoute
 from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
+from swarmpy.worker.network.repair_loop import REPAIR_INTERVAL_S
 from swarmpy.worker.network.task_liveness import PortAddress as Port
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
 from tests.support.clock import FakeClock, settle

@@ -27,7 +27,7 @@ class FakeTunnel:
 async def test_a_removed_node_is_revoked_while_the_running_wireguard_go_is_uninstalled(tmp_path, monkeypatch):
     fake = FakeTunnel()
     monkeypatch.setattr(tunnel, "MeshTunnel", lambda *arguments, **options: fake)
-    monkeypatch.setattr(guards, "install_guards", lambda key, layout: None)
+    monkeypatch.setattr(guards, "install_guards", lambda table, key, layout, ports: None)
     monkeypatch.setattr(underlay, "range_problem", lambda subnet, device: "")
     monkeypatch.setattr(support, "mesh_unsupported_reason", lambda address: support.NO_DRIVER)
     MeshFiles(tmp_path).save_state(state_of(row(1), row(2), row(3)))

@@ -1,7 +1,5 @@
 from __future__ import annotations
 
-from ipaddress import IPv4Network
-
 import pytest
 
 from swarmpy.worker.machine.netfilter.attributes import NLM_F_ACK, iter_attributes, messages, number, parse, string
@@ -27,7 +25,6 @@ from swarmpy.worker.machine.netfilter.expressions import (
     NftVerdict,
     NftVerdictCode,
 )
-from swarmpy.worker.network.nft.host_rules import EgressConfig, add_layout
 
 
 def test_batch_is_one_datagram_with_consecutive_sequence_numbers() -> None:
@@ -136,10 +133,11 @@ def test_comment_length_is_limited() -> None:
 
 def test_requests_have_descriptions() -> None:
     batch = NftBatch()
-    add_layout(batch, "t", EgressConfig("sp", IPv4Network("172.18.0.0/20")))
+    batch.add_table("t")
+    batch.add_set("t", NftSet("published", (NftSetField.ADDRESS,)))
+    batch.add_rule("t", "forward", NftVerdict(NftVerdictCode.DROP))
     said = [request.what for request in batch.requests]
-    assert said[:3] == ["add table t", "add set published to table t", "add set published_any to table t"]
-    assert "add a rule to chain forward of table t" in said
+    assert said == ["add table t", "add set published to table t", "add a rule to chain forward of table t"]
 
 
 def test_verdicts_name_their_chain() -> None:

@@ -158,7 +158,7 @@ def test_membership_sets_are_adopted_and_restored(kernel: FakeNetfilter) -> None
     before = len(kernel.batches)
     after = made(kernel)
     assert after.publications == {WEB, INNER}
-    assert len(kernel.batches) == before, "all is as it is to be"
+    assert len(kernel.batches) == before + 1, "a new process replaces the table in one step"
     kernel.tables.clear()
     after.ensure()
     sets = kernel.tables[table.name].sets

@@ -99,6 +99,6 @@ def test_remove_is_idempotent(kernel: FakeNetfilter) -> None:
 def test_loopback_traffic_skips_dnat_unless_the_node_is_on_loopback(kernel: FakeNetfilter) -> None:
     made(kernel)
     before = [len(kernel.tables[NAME].chains[name]) for name in ("prerouting", "output")]
-    IngressNftTable(kernel, "abcdef012345", IPv4Address("127.0.0.2")).rebuild({})
+    IngressNftTable(kernel, "abcdef012345", IPv4Address("127.0.0.2")).sync({})
     after = [len(kernel.tables[NAME].chains[name]) for name in ("prerouting", "output")]
     assert (before, after) == ([3, 5], [3, 4])

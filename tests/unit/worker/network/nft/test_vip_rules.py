@@ -10,7 +10,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter.batch import NftBatch, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import native
 from swarmpy.worker.network.nft.vip import Vip
-from swarmpy.worker.network.nft.vip_rules import BACKENDS, TABLE, VIPS, read, renumber, table_comment
+from swarmpy.worker.network.nft.vip_rules import BACKENDS, COMMENT, TABLE, VIPS, read, renumber
 from swarmpy.worker.network.nft.vips import VipTable
 from tests.support.netfilter import FakeNetfilter
 
@@ -95,7 +95,7 @@ def test_rejected_change_keeps_the_previous_state(kernel: FakeNetfilter) -> None
     vips = table(kernel)
     vips.sync([Vip(WEB, (A, B))])
     kernel.refuse = 12
-    with pytest.raises(SwarmError, match="cannot delete elements from set backends"):
+    with pytest.raises(SwarmError, match="cannot flush chain vip-"):
         vips.sync([Vip(WEB, (C,))])
     assert set(vips.vips[WEB]) == {A, B}
     vips.sync([Vip(WEB, (C,))])
@@ -126,7 +126,7 @@ def test_an_older_table_is_replaced_with_its_vips_in_one_step(kernel: FakeNetfil
     assert vips.vips == older.vips
     assert len(kernel.batches) == 3
     batch = NftBatch()
-    batch.add_table(TABLE, table_comment(0))
+    batch.add_table(TABLE, COMMENT)
     assert kernel.tables[TABLE].user_data in batch.requests[0].payload
 
 
@@ -160,15 +160,3 @@ def test_change_rebuilds_a_damaged_table(kernel: FakeNetfilter) -> None:
     flush(kernel)
     assert vips.sync([Vip(WEB, (A,))]) == {(WEB, B)}
     assert vips.vips == table(kernel).vips == {WEB: [A]}
-
-
-def test_dns_is_redirected_to_the_configured_port(kernel: FakeNetfilter) -> None:
-    plain = table(kernel)
-    plain.sync([Vip(WEB, (A,))])
-    named = VipTable(kernel, rng=random.Random(1), names_port=34953)
-    named.ensure()
-    assert named.vips == plain.vips
-    assert len(kernel.tables[TABLE].chains["output"]) == 4
-    count = len(kernel.batches)
-    named.ensure()
-    assert len(kernel.batches) == count
