@@ -11,7 +11,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
 from functools import partial
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import grpc.aio
@@ -168,9 +167,15 @@ class Worker:
         tasks = self._runtime.tasks
         network_api = NetworkApi(local, api.manager, networks, tasks, self._runtime.events, self._clock)
         local_networks_pb2_grpc.add_LocalNetworksServicer_to_server(LocalNetworksServicer(network_api), server)
-        volumes = VolumeApi(parts.volume_catalog, reserved=partial(_reserved_volumes, state_dir))
+        volumes = VolumeApi(parts.volume_catalog, reserved=self._reserved_volumes)
         volumes_pb2_grpc.add_VolumesServicer_to_server(VolumesServicer(volumes), server)
         self._serve_volume_data(server, parts)
+
+    def _reserved_volumes(self) -> list[str] | None:
+        if self._membership.identity is None:
+            return []
+        member = self._membership.member
+        return None if member is None else member.reservations.patterns()
 
     async def _release_copies(self, copies: ImageCopies) -> None:
         """Let `prune --all` free the unused layers of uploaded images. Outside a swarm, also free the images' blobs.
@@ -241,13 +246,3 @@ class Worker:
             access.set_socket_group(str(path))
             path.chmod(0o660)
             yield
-
-
-def _reserved_volumes(state_dir: Path) -> list[str]:
-    """Return name patterns for the volumes that services need, which a prune must skip.
-
-    The patterns come from the node's on-disk copy of the service endpoints, so no manager is needed.
-    """
-    from swarmpy.worker.dataplane.store import load_endpoints
-
-    return [pattern for service in load_endpoints(state_dir).services for pattern in service.volumes]

@@ -58,6 +58,7 @@ from swarmpy.worker.session.state_mark import StateMarkFile
 from swarmpy.worker.session.stats.disk_consumers import DiskConsumerFinder, measure_consumers
 from swarmpy.worker.session.stats.sampler import NodeUsageReader, StatsSampler
 from swarmpy.worker.session.tunnels.runner import TunnelRunner
+from swarmpy.worker.volume.reservations import VolumeReservations
 
 if TYPE_CHECKING:
     from swarmpy.worker.standalone.attachment_client import GrpcAttachmentClient
@@ -114,8 +115,10 @@ class ClusterComponents:
         # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
         monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
         on_shared_ports = None if runtime.guard is None else runtime.guard.exclude
+        self.reservations = VolumeReservations()
+        tables = (*runtime.kernel_tables, *monitors, *(() if runtime.containers is None else (self.reservations,)))
         self.endpoints = EndpointUpdateForwarder(
-            self._connect_data_plane, clock, rng, (*runtime.kernel_tables, *monitors), publishing, on_shared_ports
+            self._connect_data_plane, clock, rng, tables, publishing, on_shared_ports
         )
         self.edge = self._make_edge(runtime, identity.node_id)
         if runtime.networks is not None:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import structlog
 
-from swarmpy.errors import Code, SwarmError, invalid, not_found
+from swarmpy.errors import Code, SwarmError, invalid, not_found, precondition
 from swarmpy.model.spec.labels import PruneFilter
 from swarmpy.model.storage.removed_volume import deletion_time
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL, LocalVolume, find_option_error, owning_stack
@@ -42,14 +42,15 @@ class VolumeApi:
     """User operations on a node's volumes.
 
     Args:
-        reserved: returns glob patterns for the volumes that services need while they have no container. It may block.
+        reserved: returns glob patterns for the volumes that services need while they have no container, or None if
+            they are not known.
     """
 
     def __init__(
         self,
         catalog: VolumeCatalog,
         random_bytes: Callable[[int], bytes] = os.urandom,
-        reserved: Callable[[], Sequence[str]] = tuple,
+        reserved: Callable[[], Sequence[str] | None] = tuple,
     ) -> None:
         self._catalog = catalog
         self._reserved = reserved
@@ -159,18 +160,24 @@ class VolumeApi:
         """Delete unused anonymous volumes. If `every` is set, also delete unused named volumes.
 
         Like Docker, skips plugin volumes and volumes with driver options. Also skips volumes that services still need.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if `every` is set, and it is not known which volumes services need.
         """
-        reserved = await asyncio.to_thread(self._reserved) if every else ()
+        if every and self._reserved() is None:
+            raise precondition(
+                "this node does not know which volumes the services need, because no manager has told it yet: try "
+                "again when it is connected, or remove volumes by name with `swarmpy volume rm`"
+            )
         removed = []
         reclaimed_bytes = 0
         for volume in await self._list_local(await self._catalog.users.usage()):
             chosen = (every or ANONYMOUS in volume.labels) and prune_filter.takes(volume.labels, volume.created_at)
-            is_reserved = ANONYMOUS not in volume.labels and any(
-                fnmatchcase(volume.name, pattern) for pattern in reserved
-            )
-            if volume.options or volume.used_by or is_reserved or not chosen:
+            if volume.options or volume.used_by or not chosen or self._may_be_needed(volume):
                 continue
             size_bytes = await run_tree_operation(disk_usage_bytes, Path(volume.mountpoint))
+            if self._may_be_needed(volume):  # a large volume takes minutes to measure
+                continue
             try:
                 await self._catalog.remove(volume.name, gives_up_data=False)  # rechecks that no container uses it
             except SwarmError as error:
@@ -180,6 +187,12 @@ class VolumeApi:
             reclaimed_bytes += size_bytes
             removed.append(volume.name)
         return PrunedVolumes(tuple(removed), reclaimed_bytes)
+
+    def _may_be_needed(self, volume: LocalVolume) -> bool:
+        if ANONYMOUS in volume.labels:
+            return False
+        reserved = self._reserved()
+        return reserved is None or any(fnmatchcase(volume.name, pattern) for pattern in reserved)
 
 
 def _is_of_stack(volume: LocalVolume, stack: str, name_prefix: str) -> bool:
