@@ -17,6 +17,7 @@ from swarmpy.util.aio.cancellation import run_all
 from swarmpy.worker.backup.commands import run_dump
 from swarmpy.worker.backup.pause import PausedBackup
 from swarmpy.worker.backup.sources import LocalSource, data_directory, find_writers, open_directory
+from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.standalone.api import ContainerApi
 from swarmpy.worker.standalone.commit import paused
 from swarmpy.worker.volume.api import VolumeApi
@@ -82,7 +83,7 @@ class VolumeSaver:
 
         The snapshots are marked as valid backups only after all sources are saved. A SwarmError discards the backup.
         """
-        before = _inodes(sources)
+        before = await run_tree_operation(_inodes, sources)
         try:
             if self._policy.mode is BackupMode.PAUSE:
                 pause, limit_s = partial(self._pause, sources), self._policy.max_pause_s
@@ -94,7 +95,7 @@ class VolumeSaver:
                     )
                     for source, repository in sources.items()
                 )
-            if _inodes(sources) != before:
+            if await run_tree_operation(_inodes, sources) != before:
                 raise precondition("the volume was replaced or removed during the backup: try again")
             for repository, snapshot_id in zip(sources.values(), ids, strict=True):
                 await repository.confirm_backup(snapshot_id)

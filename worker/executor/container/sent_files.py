@@ -15,6 +15,7 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
+from weakref import WeakValueDictionary
 
 import structlog
 
@@ -78,7 +79,7 @@ class SentFiles:
     ) -> None:
         self._catalog, self._subpaths, self._payloads, self._unsaved = catalog, subpaths, payloads, unsaved
         self._directories, self._tasks, self._processes, self._clock = directories, tasks, processes, clock
-        self._locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._locks: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
         self._check_at_s: dict[str, float] = {}
         self._has_attached = asyncio.Event()
 
@@ -103,7 +104,7 @@ class SentFiles:
         for name, directory in sent_volumes(task):
             # A task that was prepared before its directory had a volume keeps its own copy.
             if directory.data_volume or sources.get(directory.target) == str(self._mount_point(task, directory)):
-                async with self._lock(task, name, directory):
+                async with self._provide_locked(task, name, directory):
                     await self._merge(task, name, directory, sources)
                     warnings += await self._rescue(task, name, directory)
                 self._has_attached.set()
@@ -143,7 +144,7 @@ class SentFiles:
         """Start new volumes with a stopped task's private copies, while the node still has their archives."""
         for name, directory in sent_volumes(task):
             if self._private_copy(task, directory) is not None:
-                async with self._lock(task, name, directory):
+                async with self._provide_locked(task, name, directory):
                     await self._seed(task, name, directory)
 
     async def detach(self, task: Assignment, *, will_return: bool) -> None:
@@ -152,7 +153,7 @@ class SentFiles:
             if directory.data_volume or await asyncio.to_thread(self._catalog.local.find, name) is None:
                 continue
             try:
-                async with self._locks[name]:
+                async with self._lock(name):
                     await self._report_written(name)
                     if not will_return:
                         await self._use(name, partial(_sweep, directory.location, await self._mounted(name)))
@@ -184,7 +185,7 @@ class SentFiles:
             self._check_at_s[name] = now_s + DIRECTORY_INTERVAL_S
             try:
                 with attempt(Activity.SENT_DIRECTORIES, f"volume {name}"):
-                    async with self._locks[name]:
+                    async with self._lock(name):
                         if name not in points:
                             await self._forget(name)
                         elif any(map(Path.exists, points[name])):
@@ -207,12 +208,15 @@ class SentFiles:
         if is_unclaimed and await self._use(name, SentVolume.has_only_project_files) and not self._users(name):
             await self._catalog.remove(name)
 
+    def _lock(self, name: str) -> asyncio.Lock:
+        return self._locks.setdefault(name, asyncio.Lock())
+
     @contextlib.asynccontextmanager
-    async def _lock(self, task: Assignment, name: str, directory: SentDirectory) -> AsyncIterator[None]:
+    async def _provide_locked(self, task: Assignment, name: str, directory: SentDirectory) -> AsyncIterator[None]:
         """Lock a volume, creating it if needed."""
         stack = task.version.labels[STACK_LABEL]
         labels = {STACK_LABEL: stack, OWNER_LABEL: stack, SENT_VOLUME_LABEL: directory.root}
-        async with self._locks[name]:
+        async with self._lock(name):
             volume = await self._catalog.provide(Volume(name=name, labels=labels, driver=LOCAL))
             if volume.options:
                 raise precondition(f"volume {name} has driver options, so it cannot keep {directory.root}: remove it")
