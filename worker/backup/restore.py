@@ -12,6 +12,7 @@ from swarmpy.errors import precondition
 from swarmpy.model.storage.backup import BackupPoint
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
+from swarmpy.util.trees import disk_usage_bytes
 from swarmpy.util.units import human_bytes
 from swarmpy.worker.backup.confine import confined_to
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
@@ -19,6 +20,8 @@ from swarmpy.worker.volume.directory_swap import DirectorySwap
 
 MIN_FREE_BYTES: Final = 256 * 1024 * 1024
 """A restore fails before it fills the disk, which the node shares with its tasks and the Raft log."""
+_PATH_SHARE: Final = 0.1
+"""The share of the free space that the restore of one path may take even below `MIN_FREE_BYTES`."""
 _SPACE_CHECK_INTERVAL_S: Final = 0.1
 _SCRATCH_DIRECTORY: Final = "_restore"
 
@@ -62,17 +65,20 @@ def _is_inside(path: str, directory: str) -> bool:
     return Path(path).resolve().is_relative_to(Path(directory).resolve())
 
 
-async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
-    """Raise once the disk is nearly full during a restore.
+async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock, path: str = "") -> NoReturn:
+    """Raise once the disk is nearly full during the restore of a backup, or of only its `path`, into `directory`.
 
     The space cannot be checked beforehand, because a backup's size includes the holes of sparse files.
     """
     at_start = free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
-    while free >= MIN_FREE_BYTES:
+    while free >= MIN_FREE_BYTES or (
+        path and await run_tree_operation(disk_usage_bytes, directory) <= free * _PATH_SHARE
+    ):
         await clock.sleep(_SPACE_CHECK_INTERVAL_S)
         free = (await asyncio.to_thread(shutil.disk_usage, directory)).free
+    problem = f"{path!r} does not fit" if path else f"the backup is {human_bytes(point.size_bytes)}"
+    alternative = "use `swarmpy backup download`" if path else "restore to another node with --node"
     raise precondition(
-        f"the disk is too full: the backup is {human_bytes(point.size_bytes)}, and the node had "
-        f"{human_bytes(at_start)} free, of which {human_bytes(MIN_FREE_BYTES)} must stay free: free some space, or "
-        "restore to another node with --node"
+        f"the disk is too full: {problem}, and the node had {human_bytes(at_start)} free, of which "
+        f"{human_bytes(MIN_FREE_BYTES)} must stay free: free some space, or {alternative}"
     )

@@ -49,7 +49,9 @@ async def restore_path(
         await run_tree_operation(_remove, scratch)  # left by a worker that died
         await asyncio.to_thread(scratch.mkdir, mode=0o700)
         paths = [path, *(path + suffix for suffix in _SQLITE_SUFFIXES if path)]
-        await race(raise_when_full(scratch, point, clock), reader.extract(paths, confined_to(scratch, writable=True)))
+        await race(
+            raise_when_full(scratch, point, clock, path), reader.extract(paths, confined_to(scratch, writable=True))
+        )
         async with catalog.lock(request.volume):  # so that no transfer swaps it
             if not await asyncio.to_thread(scratch.is_dir):
                 raise precondition(f"volume {request.volume} was replaced or removed during the restore: try again")

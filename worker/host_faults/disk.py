@@ -35,6 +35,7 @@ _DEVICE_ERRORS: Final = (
 _PROBLEMS: Final = {
     errno.EROFS: "is read-only",
     errno.EUCLEAN: "is corrupt",
+    errno.EBADMSG: "is corrupt",  # a checksum error of ext4 or XFS
     **dict.fromkeys(_DEVICE_ERRORS, "fails with I/O errors"),
 }
 _USES: Final = (ProgramUse.DISK.value, ProgramUse.CONTAINERS.value)  # containerd needs the disk too

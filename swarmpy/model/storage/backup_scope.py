@@ -21,6 +21,7 @@ import posixpath
 import re
 from collections.abc import Collection, Iterator, Sequence
 from fnmatch import fnmatchcase
+from itertools import zip_longest
 from typing import Final
 
 from swarmpy.model.spec.payloads import writable_archives
@@ -103,7 +104,7 @@ def excluded_patterns(entries: Collection[str], spec: ServiceSpec, record: Mount
         elif entry.startswith(("./", "../")):
             roots = (_joined(path, record),) if (path := record.mount.labels.get(PROJECT_PATH_LABEL)) else ()
         else:
-            patterns.add((ANY_DEPTH, *_parts(entry)))
+            patterns.add(_parts(f"{ANY_DEPTH}/{entry}"))
             continue
         patterns.update(rest for root in roots if root for rest in _remainders(_parts(entry), _parts(root)) if rest)
     return tuple(sorted("/".join((*below, *pattern)) for pattern in patterns))
@@ -134,8 +135,13 @@ def _advance(pattern: tuple[str, ...], name: str) -> Iterator[tuple[str, ...]]:
 
 
 def _parts(path: str) -> tuple[str, ...]:
-    """Split a pattern or a path. A final `**` becomes `*`, which leaves out the same files but keeps the directory."""
-    parts = [part for part in path.split("/") if part not in ("", ".")]
+    """Split a pattern or a path.
+
+    A final `**` becomes `*`, which leaves out the same files but keeps the directory. `**/**` becomes `**`, since
+    restic cannot match both to nothing.
+    """
+    names = [name for name in path.split("/") if name not in ("", ".")]
+    parts = [name for name, after in zip_longest(names, names[1:]) if not name == after == ANY_DEPTH]
     return (*parts[:-1], "*") if parts[-1:] == [ANY_DEPTH] else tuple(parts)
 
 

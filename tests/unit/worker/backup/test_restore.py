@@ -1,6 +1,7 @@
 """A restore of files replaces the volume's directory only when it is complete, and never fills the disk."""
 
 import asyncio
+import os
 import shutil
 from types import SimpleNamespace
 
@@ -8,7 +9,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup import BackupPoint
-from swarmpy.worker.backup.restore import MIN_FREE_BYTES, restore_directory, restore_files
+from swarmpy.worker.backup.restore import MIN_FREE_BYTES, raise_when_full, restore_directory, restore_files
 from tests.support.clock import FakeClock
 
 POINT = BackupPoint(id="a", size_bytes=5 << 30)
@@ -34,6 +35,20 @@ async def test_a_restore_stops_before_the_disk_is_full(data, monkeypatch):
     with pytest.raises(SwarmError, match=r"the backup is 5GiB.* --node"):
         await restore_files(SimpleNamespace(restore_directory=restore), POINT, data, FakeClock())
     assert not list(data.iterdir())
+
+
+async def test_a_small_path_is_restored_on_a_nearly_full_disk(data, monkeypatch):
+    checks = []
+
+    async def grow(_delay_s):
+        checks.append((data / "file").stat().st_size)
+        (data / "file").write_bytes(os.urandom(200_000))
+
+    set_free_space(monkeypatch, 1_000_000)
+    (data / "file").write_text("ab")
+    with pytest.raises(SwarmError, match="'file' does not fit, and the node had"):
+        await raise_when_full(data, POINT, SimpleNamespace(sleep=grow), "file")
+    assert checks == [2]
 
 
 async def test_a_backup_cannot_make_the_volume_a_link_to_another_directory(data):

@@ -57,6 +57,7 @@ def test_a_paused_machine_is_no_stall():
     ("number", "problem"),
     [
         *((errno.EROFS, "is read-only"), (errno.ENOSPC, ""), (errno.EMFILE, "")),
+        *((number, "is corrupt") for number in (errno.EUCLEAN, errno.EBADMSG)),
         *((number, "fails with I/O errors") for number in (errno.EIO, errno.ENODATA, errno.ENOLINK)),
         *((number, "fails with I/O errors") for number in (errno.EREMOTEIO, errno.ETIMEDOUT, errno.ENODEV)),
     ],

@@ -42,6 +42,8 @@ SPEC = ServiceSpec(
         ("/srv/up/thumbs/**", {"directory": "thumbs/*"}),
         ("/app/*/tmp", {"volume": "tmp", "directory": "tmp"}),
         ("*.log", {"volume": "**/*.log", "directory": "**/*.log", "project": "logs/**/*.log"}),
+        ("**/key.pem", {"volume": "**/key.pem", "directory": "**/key.pem", "project": "logs/**/key.pem"}),
+        ("/srv/up/**/**/key.pem", {"directory": "**/key.pem"}),
         ("/elsewhere", {}),
     ],
 )
