@@ -6,8 +6,8 @@ Podman and the user's own builds share that storage, so only images without a na
 from __future__ import annotations
 
 import asyncio
-import os
 import shutil
+import stat
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -16,7 +16,7 @@ import msgspec
 
 from swarmpy.image_build.buildah import Buildah
 from swarmpy.util.digest import hex_digest
-from swarmpy.util.trees import ignore_error, walk
+from swarmpy.util.trees import ignore_error, walk_status
 
 _OWN_PREFIXES: Final = ("localhost/swarmpy/", "localhost/swarmpy-base:", "localhost/swarmpy-built:")
 
@@ -60,16 +60,8 @@ class BuildCache:
 
 def _measure_bytes(directory: Path) -> int:
     """Return a tree's disk usage. Layers can have hundreds of hard links to one file, so each link counts in part."""
-    total = 0.0
-
-    def add(_parent: int, entry: os.DirEntry[str]) -> None:
-        nonlocal total
-        if not entry.is_dir(follow_symlinks=False):
-            stat = entry.stat(follow_symlinks=False)
-            total += stat.st_blocks * 512 / max(1, stat.st_nlink)
-
-    walk(directory.resolve(), add, ignore_error)
-    return round(total)
+    files = (info for _, info in walk_status(directory.resolve(), ignore_error) if not stat.S_ISDIR(info.st_mode))
+    return round(sum(info.st_blocks * 512 / max(1, info.st_nlink) for info in files))
 
 
 def find_build_cache(environ: Mapping[str, str]) -> BuildCache | None:

@@ -1,7 +1,7 @@
-"""Walking and deleting users' directory trees, in memory that does not grow with the number of files.
+"""Walking and deleting users' directory trees, which containers may change at any time. No link is followed.
 
-`os.walk`, `Path.iterdir` and `shutil.rmtree` list a whole directory before they return its first entry, which takes
-hundreds of megabytes for a cache or a mail queue with a million files.
+Memory does not grow with the number of files. `os.walk`, `Path.iterdir` and `shutil.rmtree` list a whole directory
+before they return its first entry, which takes hundreds of megabytes for a cache or a mail queue with a million files.
 """
 
 from __future__ import annotations
@@ -10,14 +10,17 @@ import errno
 import itertools
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
 OnError: TypeAlias = Callable[[Path, OSError], None]
 """Receives an entry that is skipped, and the reason. An entry that has vanished is not an error."""
-Visit: TypeAlias = Callable[[int, os.DirEntry[str]], None]
-"""Receives the descriptor of a directory, and one of its entries."""
+Step: TypeAlias = tuple[int, str, os.DirEntry[str]]
+"""The descriptor of a directory, its relative path such as `a/b/` (empty at the top), and one of its entries.
+
+The descriptor and the entry's methods are valid only until the next step.
+"""
 
 MAX_DEPTH: Final = 2048
 """The maximum depth of a walk. No path that fits in PATH_MAX is deeper. Each level keeps two descriptors open."""
@@ -27,7 +30,6 @@ _SORTED_NAMES: Final = 1000
 class _Level(NamedTuple):
     """An open directory of a walk. `entry` is its entry in its parent, or None at the top."""
 
-    name: str
     entry: os.DirEntry[str] | None
     descriptor: int
     entries: Iterator[os.DirEntry[str]]
@@ -38,11 +40,38 @@ def raise_error(_path: Path, error: OSError) -> None:
     raise error
 
 
+def raise_unless_replaced(_path: Path, error: OSError) -> None:
+    """An `OnError` handler that skips a directory in whose place there is now a file or a link."""
+    if error.errno not in (errno.ENOTDIR, errno.ELOOP):
+        raise error
+
+
 def ignore_error(_path: Path, _error: OSError) -> None:
     """An `OnError` handler that ignores the error, so that the walk continues with the next entry."""
 
 
-def is_empty_directory(directory: Path) -> bool:
+def open_keeping_atime(path: Path | str, flags: int, dir_fd: int | None = None) -> int:
+    """Open a file as `os.open` does, but so that reading it causes no write. This also serves as `open`'s `opener`."""
+    try:
+        return os.open(path, flags | os.O_NOATIME, dir_fd=dir_fd)
+    except PermissionError:  # only root and the owner may use that flag
+        return os.open(path, flags, dir_fd=dir_fd)
+
+
+@contextmanager
+def pinned(name: Path | str, parent: int | None = None) -> Iterator[tuple[Path, os.stat_result]]:
+    """Yield a path that keeps naming the same file, whatever happens to `name`, and the file's status.
+
+    The file is not opened, so the caller can first check that a task has not put a device in its place.
+    """
+    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}"), os.fstat(descriptor)
+    finally:
+        os.close(descriptor)
+
+
+def is_empty_directory(directory: Path | int) -> bool:
     with os.scandir(directory) as entries:
         return next(entries, None) is None
 
@@ -69,11 +98,12 @@ def remove_tree(directory: Path, on_error: OnError = raise_error) -> None:
 def remove_contents(
     directory: Path, on_error: OnError = raise_error, select: Callable[[os.DirEntry[str]], bool] = lambda _: True
 ) -> None:
-    def remove(parent: int, entry: os.DirEntry[str]) -> None:
-        if select(entry):
-            (os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink)(entry.name, dir_fd=parent)
-
-    walk(directory, remove, on_error, enters_mounts=False)
+    for parent, path, entry in walk(directory, on_error, contents_first=True, enters_mounts=False):
+        try:
+            if select(entry):
+                (os.rmdir if entry.is_dir(follow_symlinks=False) else os.unlink)(entry.name, dir_fd=parent)
+        except OSError as error:
+            _report(on_error, error, directory, path + entry.name)
 
 
 def disk_usage_bytes(directory: Path) -> int:
@@ -84,14 +114,12 @@ def disk_usage_bytes(directory: Path) -> int:
 def measure_tree(directory: Path) -> tuple[int, int]:
     """Return a tree's disk usage in bytes and its number of entries. Unreadable entries are skipped."""
     total = entries = 0
-
-    def add(_parent: int, entry: os.DirEntry[str]) -> None:
-        nonlocal total, entries
+    for _, _, entry in walk(directory.resolve(), ignore_error):
         entries += 1
-        if not entry.is_dir(follow_symlinks=False):
-            total += entry.stat(follow_symlinks=False).st_blocks * 512
-
-    walk(directory.resolve(), add, ignore_error)
+        try:
+            total += 0 if entry.is_dir(follow_symlinks=False) else entry.stat(follow_symlinks=False).st_blocks * 512
+        except OSError:
+            continue  # it has vanished, or is unreadable
     return total, entries
 
 
@@ -104,46 +132,79 @@ def _is_mount_root(descriptor: int) -> bool:
     return False
 
 
-def walk(directory: Path, visit: Visit, on_error: OnError, *, enters_mounts: bool = True) -> None:
-    """Visit all entries below a directory, each subdirectory after its contents.
+def _open_level(name: Path | str, parent: int | None, entry: os.DirEntry[str] | None, *, enters_mounts: bool) -> _Level:
+    with ExitStack() as opened:
+        descriptor = open_keeping_atime(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, parent)
+        opened.callback(os.close, descriptor)
+        if not enters_mounts and _is_mount_root(descriptor):
+            raise OSError(errno.EBUSY, "a file system is mounted there", str(name))
+        return _Level(entry, descriptor, opened.enter_context(os.scandir(descriptor)), opened.pop_all())
+
+
+def _report(on_error: OnError, error: OSError, top: Path | str, path: str) -> None:
+    if not isinstance(error, FileNotFoundError):
+        on_error(Path(top, path), error)
+
+
+def walk(
+    top: Path | str,
+    on_error: OnError = raise_unless_replaced,
+    enters: Callable[[str], bool] = lambda _: True,
+    *,
+    parent: int | None = None,
+    contents_first: bool = False,
+    enters_mounts: bool = True,
+) -> Iterator[Step]:
+    """Yield all entries below a directory, depth first.
 
     No symbolic link is followed, even if a container puts one in a directory's place meanwhile.
+
+    Args:
+        top: the directory, relative to the descriptor `parent` if there is one. `link/.` does follow the link.
+        enters: returns whether to yield the contents of the subdirectory with this relative path, such as `a/b`.
+            Without `contents_first`, it is called after the subdirectory was yielded.
+        contents_first: yield each subdirectory after its contents, and not at all if it cannot be opened.
     """
-    levels: list[_Level] = []
-
-    def enter(name: str, parent: int | None, entry: os.DirEntry[str] | None) -> None:
-        if len(levels) == MAX_DEPTH:
-            raise OSError(errno.ENAMETOOLONG, f"more than {MAX_DEPTH} nested directories")
-        with ExitStack() as opened:
-            descriptor = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=parent)
-            opened.callback(os.close, descriptor)
-            if not enters_mounts and _is_mount_root(descriptor):
-                raise OSError(errno.EBUSY, "a file system is mounted there", name)
-            entries = opened.enter_context(os.scandir(descriptor))
-            levels.append(_Level(name, entry, descriptor, entries, opened.pop_all()))
-
-    def report(name: str, error: OSError) -> None:
-        if not isinstance(error, FileNotFoundError):
-            on_error(Path(*(level.name for level in levels), name), error)
-
+    directory = ""
     try:
-        enter(str(directory), None, None)
+        levels = [_open_level(top, parent, None, enters_mounts=enters_mounts)]
     except OSError as error:
-        report(str(directory), error)
+        _report(on_error, error, top, "")
+        return
     try:
         while levels:
             level, entry = levels[-1], None
             try:
                 if (entry := next(level.entries, None)) is None:
                     levels.pop().opened.close()
-                    if (entry := level.entry) is not None:
-                        visit(levels[-1].descriptor, entry)
-                elif entry.is_dir(follow_symlinks=False):
-                    enter(entry.name, level.descriptor, entry)
-                else:
-                    visit(level.descriptor, entry)
+                    if level.entry is not None:
+                        directory = directory.removesuffix(f"{level.entry.name}/")
+                        if contents_first:
+                            yield levels[-1].descriptor, directory, level.entry
+                    continue
+                if not contents_first:
+                    yield level.descriptor, directory, entry
+                if entry.is_dir(follow_symlinks=False) and enters(directory + entry.name):
+                    if len(levels) == MAX_DEPTH:
+                        raise OSError(errno.ENAMETOOLONG, f"more than {MAX_DEPTH} nested directories")
+                    levels.append(_open_level(entry.name, level.descriptor, entry, enters_mounts=enters_mounts))
+                    directory += f"{entry.name}/"
+                elif contents_first:
+                    yield level.descriptor, directory, entry
             except OSError as error:
-                report(entry.name if entry else "", error)
+                _report(on_error, error, top, directory + (entry.name if entry else ""))
     finally:
         for level in levels:
             level.opened.close()
+
+
+def walk_status(
+    top: Path | str, on_error: OnError = raise_unless_replaced, includes: Callable[[str], bool] = lambda _: True
+) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the relative path and the status of each entry below a directory, as far as `includes` accepts the path."""
+    for _, directory, entry in walk(top, on_error, includes):
+        try:
+            if includes(path := directory + entry.name):
+                yield path, entry.stat(follow_symlinks=False)
+        except OSError as error:
+            _report(on_error, error, top, path)

@@ -28,14 +28,15 @@ import errno
 import json
 import os
 import posixpath
-import shutil
 import stat
 import sys
 import time
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Final
 
 from swarmpy.model.storage.backup_scope import matches
+from swarmpy.util.trees import remove_tree
 from swarmpy.worker.volume.file_copies import DATA, check_space, copy_data, copy_metadata, find_changed, read_xattrs
 
 MIRROR: Final = "_mirror"
@@ -96,8 +97,7 @@ class Mirror:
                 os.utime(_mirrored(path), ns=(mtime_ns, mtime_ns))
 
     def discard(self) -> None:
-        with contextlib.suppress(FileNotFoundError):
-            shutil.rmtree(MIRROR)
+        remove_tree(Path(MIRROR))
 
     def touch(self, since: float) -> None:
         """Make restic read the volume's changed files again, for a backup without a mirror."""

@@ -23,15 +23,16 @@ from swarmpy.model.storage.backup_files import PathRestore, RestoredFiles
 from swarmpy.model.storage.volume import LOCAL
 from swarmpy.util.aio.cancellation import race, run_to_completion
 from swarmpy.util.clock import Clock
-from swarmpy.util.trees import iter_names, remove_tree
+from swarmpy.util.trees import iter_names, remove_tree, walk
 from swarmpy.worker.backup.confine import confined_to
 from swarmpy.worker.backup.restore import raise_when_full
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.volume.catalog import VolumeCatalog
+from swarmpy.worker.volume.file_copies import is_sqlite
+from swarmpy.worker.volume.sent.tree import Tree
 from swarmpy.worker.volume.store import Volume
 
 _SCRATCH_DIRECTORY: Final = "_restore_path"
-_SQLITE_HEADER: Final = b"SQLite format 3\0"
 _SQLITE_SUFFIXES: Final = ("-wal", "-journal", "-shm")
 """The files that belong to an SQLite database. Beside another version of the database, they would corrupt it."""
 _MAX_FLUSHED_FILES: Final = 16
@@ -46,7 +47,7 @@ async def restore_path(
     scratch = data.with_name(_SCRATCH_DIRECTORY)
     placement = Placement(scratch / DATA_DIRECTORY, data, PurePosixPath(path), replace=request.replace)
     try:
-        await run_tree_operation(_remove, scratch)  # left by a worker that died
+        await run_tree_operation(remove_tree, scratch)  # left by a worker that died
         await asyncio.to_thread(scratch.mkdir, mode=0o700)
         paths = [path, *(path + suffix for suffix in _SQLITE_SUFFIXES if path)]
         await race(
@@ -64,12 +65,7 @@ async def restore_path(
         kept = f"; any replaced files are in volume {aside}" if placement.replaced else ""
         raise precondition(f"cannot restore {path!r} in volume {request.volume}: {error.strerror}{kept}") from error
     finally:
-        await run_to_completion(run_tree_operation(_remove, scratch))
-
-
-def _remove(directory: Path) -> None:
-    if directory.exists():
-        remove_tree(directory)
+        await run_to_completion(run_tree_operation(remove_tree, scratch))
 
 
 class Placement:
@@ -88,18 +84,18 @@ class Placement:
         if not all(map(_is_directory, parents)) or not os.path.lexists(self._source / self._path):
             return False
         pending = [PurePosixPath()]
-        while pending:
-            relative = pending.pop()
-            is_above = len(relative.parts) < len(self._path.parts)
-            names = [self._path.parts[len(relative.parts)]] if is_above else list(iter_names(self._source / relative))
-            with _opened(self._data, relative) as directory:
+        with Tree(self._data.resolve()) as data:
+            while pending:
+                relative = pending.pop()
+                depth, wanted = len(relative.parts), self._path.parts
+                names = [wanted[depth]] if depth < len(wanted) else list(iter_names(self._source / relative))
                 units = ([relative / name for name in unit] for unit in _units(self._source / relative, names))
-                pending += [unit[0] for unit in units if self._plan_unit(directory, unit)]
+                pending += [unit[0] for unit in units if self._plan_unit(data, unit)]
         return True
 
-    def _plan_unit(self, directory: int, unit: Sequence[PurePosixPath]) -> bool:
+    def _plan_unit(self, data: Tree, unit: Sequence[PurePosixPath]) -> bool:
         """Decide about files that are restored together. Return whether this is a directory that both sides have."""
-        found = {path: status for path in unit if (status := _status(path.name, directory))}
+        found = {path: status for path in unit if (status := data.status(str(path)))}
         saved = [path for path in unit if os.path.lexists(self._source / path)]
         first = unit[0]
         if not found:
@@ -108,13 +104,13 @@ class Placement:
             return True
         elif first in self._path.parents:
             raise precondition(f"{str(first)!r} is no directory in the volume: restore that path instead")
-        elif list(found) == saved and all(_is_same(self._source / path, directory, found[path]) for path in saved):
+        elif list(found) == saved and all(_is_same(self._source, data, path, found[path]) for path in saved):
             self._unchanged += len(saved)
         elif not self._replace:
             self._skipped.append(first)
         else:
             for path, status in found.items():
-                if stat.S_ISREG(status.st_mode) and _is_open_for_writing(path.name, directory):
+                if stat.S_ISREG(status.st_mode) and _is_open_for_writing(data, path):
                     raise precondition(
                         f"a program has {str(path)!r} open for writing, and would go on using the replaced file: "
                         "stop its service first, or restore the whole volume"
@@ -128,27 +124,23 @@ class Placement:
         saved = [self._source / path for path in (*self._missing, *self.replaced)]
         _flush([path for path in saved if os.path.lexists(path)])
         restored = sum(_count(self._source / path) for path in self._missing)
-        for path in self.replaced:
-            new, kept = self._source / path, aside / path
-            kept.parent.mkdir(parents=True, exist_ok=True)
-            with _opened(self._data, path.parent) as directory:
-                is_new = os.path.lexists(new)
-                if (
-                    is_new
-                    and not _is_directory(new)
-                    and not stat.S_ISDIR(os.lstat(path.name, dir_fd=directory).st_mode)
-                ):
-                    os.link(path.name, kept, src_dir_fd=directory, follow_symlinks=False)  # the path never vanishes
+        with Tree(self._data.resolve()) as data:
+            for path in self.replaced:
+                new, kept = self._source / path, aside / path
+                kept.parent.mkdir(parents=True, exist_ok=True)
+                (directory, name), is_new = data.locate(str(path)), os.path.lexists(new)
+                if is_new and not _is_directory(new) and not stat.S_ISDIR(os.lstat(name, dir_fd=directory).st_mode):
+                    os.link(name, kept, src_dir_fd=directory, follow_symlinks=False)  # the path never vanishes
                 else:
-                    os.rename(path.name, kept, src_dir_fd=directory)
+                    os.rename(name, kept, src_dir_fd=directory)
                 if is_new:
-                    os.rename(new, path.name, dst_dir_fd=directory)
-        for path in self._missing:
-            with _opened(self._data, path.parent) as directory:
+                    os.rename(new, name, dst_dir_fd=directory)
+            for path in self._missing:
+                directory, name = data.locate(str(path))
                 if _is_directory(new := self._source / path):
-                    os.rename(new, path.name, dst_dir_fd=directory)  # replaces at most an empty directory
+                    os.rename(new, name, dst_dir_fd=directory)  # replaces at most an empty directory
                 else:
-                    os.link(new, path.name, dst_dir_fd=directory, follow_symlinks=False)  # replaces nothing
+                    os.link(new, name, dst_dir_fd=directory, follow_symlinks=False)  # replaces nothing
         first = os.fsencode(min(self._skipped, default="")).decode(errors="replace")
         return RestoredFiles(
             restored=restored,
@@ -162,17 +154,10 @@ class Placement:
 def _units(directory: Path, names: Sequence[str]) -> list[list[str]]:
     """Group the names in a restored directory: an SQLite database with its journals, and every other entry alone."""
     units = [
-        [name, *(name + end for end in _SQLITE_SUFFIXES)] if _is_sqlite(directory / name) else [name] for name in names
+        [name, *(name + end for end in _SQLITE_SUFFIXES)] if is_sqlite(directory / name) else [name] for name in names
     ]
     journals = {name for unit in units for name in unit[1:]}
     return [unit for unit in units if unit[0] not in journals]
-
-
-def _is_sqlite(path: Path) -> bool:
-    if not stat.S_ISREG(path.lstat().st_mode):
-        return False
-    with path.open("rb") as file:
-        return file.read(len(_SQLITE_HEADER)) == _SQLITE_HEADER
 
 
 def _is_directory(path: Path) -> bool:
@@ -180,54 +165,33 @@ def _is_directory(path: Path) -> bool:
 
 
 @contextlib.contextmanager
-def _opened(root: Path, relative: PurePosixPath) -> Iterator[int]:
-    """Yield a descriptor of a directory below `root`, without following a link on the way."""
-    descriptor = os.open(root, os.O_DIRECTORY)
-    try:
-        for name in relative.parts:
-            parent, descriptor = descriptor, os.open(name, os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=descriptor)
-            os.close(parent)
-        yield descriptor
-    finally:
-        os.close(descriptor)
-
-
-def _status(name: str, directory: int) -> os.stat_result | None:
-    try:
-        return os.lstat(name, dir_fd=directory)
-    except FileNotFoundError:
-        return None
-
-
-@contextlib.contextmanager
-def _regular_file(name: str, directory: int) -> Iterator[int]:
+def _regular_file(data: Tree, path: PurePosixPath) -> Iterator[int]:
     """Yield a descriptor for reading. A task may have put a device in the file's place, which must not be opened."""
-    handle = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=directory)
-    with contextlib.ExitStack() as cleanup:
-        cleanup.callback(os.close, handle)
-        if not stat.S_ISREG(os.fstat(handle).st_mode):
-            raise precondition(f"{name!r} was replaced during the restore: try again")
-        descriptor = os.open(f"/proc/self/fd/{handle}", os.O_RDONLY | os.O_NONBLOCK)
-        cleanup.callback(os.close, descriptor)
-        yield descriptor
+    with data.pinned(str(path)) as (pinned, status):
+        if not stat.S_ISREG(status.st_mode):
+            raise precondition(f"{path.name!r} was replaced during the restore: try again")
+        with os.fdopen(os.open(pinned, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as file:
+            yield file.fileno()
 
 
-def _is_same(saved: Path, directory: int, found: os.stat_result) -> bool:
+def _is_same(source: Path, data: Tree, path: PurePosixPath, found: os.stat_result) -> bool:
     """Return whether a file has the type, mode, owner and content of its restored version."""
+    saved = source / path
     wanted = saved.lstat()
     if any(getattr(found, field) != getattr(wanted, field) for field in ("st_mode", "st_uid", "st_gid", "st_size")):
         return False
     if stat.S_ISLNK(found.st_mode):
-        return os.readlink(saved.name, dir_fd=directory) == os.readlink(saved)  # noqa: PTH115  # Path would normalize it
+        directory, name = data.locate(str(path))
+        return os.readlink(name, dir_fd=directory) == os.readlink(saved)  # noqa: PTH115  # Path would normalize it
     if not stat.S_ISREG(found.st_mode):
         return found.st_rdev == wanted.st_rdev
-    with _regular_file(saved.name, directory) as descriptor, saved.open("rb") as file:
+    with _regular_file(data, path) as descriptor, saved.open("rb") as file:
         return all(os.read(descriptor, len(block)) == block for block in iter(lambda: file.read(_BLOCK_BYTES), b""))
 
 
-def _is_open_for_writing(name: str, directory: int) -> bool:
+def _is_open_for_writing(data: Tree, path: PurePosixPath) -> bool:
     """Return whether any process can write to a file. The kernel refuses a read lease exactly then."""
-    with _regular_file(name, directory) as descriptor:
+    with _regular_file(data, path) as descriptor:
         fcntl.fcntl(descriptor, fcntl.F_SETSIG, signal.SIGURG)  # a broken lease's default signal would end the worker
         try:
             fcntl.fcntl(descriptor, fcntl.F_SETLEASE, fcntl.F_RDLCK)
@@ -248,4 +212,4 @@ def _flush(paths: Sequence[Path]) -> None:
 
 def _count(path: Path) -> int:
     """Return the number of files at or below a path. An empty directory counts as one."""
-    return (_is_directory(path) and sum(len(files) for _, _, files in os.walk(path))) or 1
+    return sum(not entry.is_dir(follow_symlinks=False) for _, _, entry in walk(path)) or 1

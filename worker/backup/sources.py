@@ -8,7 +8,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import os
+import stat
 import time
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
@@ -25,7 +27,7 @@ from swarmpy.model.storage.mount_records import describe_mount
 from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.parsing.engine_paths import map_engine_path
-from swarmpy.util.trees import remove_tree
+from swarmpy.util.trees import remove_tree, walk_status
 from swarmpy.worker.backup.confine import confined_to, local_mounts_below
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.standalone.api import ContainerApi
@@ -126,20 +128,15 @@ def _is_larger(top: Path, max_bytes: int, exclude: Sequence[str]) -> bool:
     """Return whether the files add up to more than a size. The search ends there, since they may be terabytes."""
     if top.is_file():
         return top.stat().st_size > max_bytes
-    patterns, pending, size_bytes = [pattern.split("/") for pattern in exclude], [tuple[str, ...]()], 0
+    patterns = [pattern.split("/") for pattern in exclude]
     mounted = map(Path, mounts_below(top, Path("/proc/self/mountinfo").read_text(errors="surrogateescape")))
-    unsaved = {point.relative_to(top).parts for point in set(mounted).difference(local_mounts_below(top))}
-    while pending and size_bytes <= max_bytes:
-        parts = pending.pop()
-        with contextlib.suppress(FileNotFoundError, NotADirectoryError), os.scandir(top.joinpath(*parts)) as entries:
-            for entry in entries:
-                if (path := (*parts, entry.name)) in unsaved or any(matches(pattern, path) for pattern in patterns):
-                    continue
-                if entry.is_dir(follow_symlinks=False):
-                    pending.append(path)
-                else:
-                    size_bytes += entry.stat(follow_symlinks=False).st_size
-    return size_bytes > max_bytes
+    unsaved = {str(point.relative_to(top)) for point in set(mounted).difference(local_mounts_below(top))}
+
+    def is_saved(path: str) -> bool:
+        return path not in unsaved and not any(matches(pattern, path.split("/")) for pattern in patterns)
+
+    sizes = (info.st_size for _, info in walk_status(top, includes=is_saved) if not stat.S_ISDIR(info.st_mode))
+    return any(size_bytes > max_bytes for size_bytes in itertools.accumulate(sizes))
 
 
 async def find_writers(api: ContainerApi, volumes: VolumeApi, sources: Collection[LocalSource]) -> dict[str, int]:

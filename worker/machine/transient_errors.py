@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.worker.machine.access_times import open_keeping_atime
+from swarmpy.util.trees import open_keeping_atime
 
 SHORTAGE_ERRNOS: Final = frozenset({errno.EAGAIN, errno.EINTR, errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM})
 """Errnos for a lack of memory, buffer space or descriptors. The operation had no effect and can be retried."""

@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 from swarmpy.errors import Code, SwarmError, invalid, not_found
 from swarmpy.reasons import Reason
 from swarmpy.util.archive import tar
+from swarmpy.util.trees import ignore_error, walk, walk_status
 
 CHUNK_BYTES: Final = 256 * 1024
 INJECTED_FILES: Final = frozenset({"/.dockerenv", "/etc/hostname", "/etc/hosts", "/etc/resolv.conf"})
@@ -55,7 +56,7 @@ def pack(ref: str, path: str, out: int, *, follow: bool) -> None:
 
     def work() -> None:
         full_path = _normalize_path(path)
-        name = tar.archive_name(path) if path else ""
+        name = tar.top_entry_name(path) if path else ""
         with os.fdopen(out, "wb", buffering=CHUNK_BYTES) as file:
             tar.pack(full_path.resolve() if follow or _requires_directory(path) else full_path, name, file)
 
@@ -92,30 +93,21 @@ def list_changes(upper: str, lower: tuple[str, ...]) -> list[tuple[str, str]]:
         lower: the directories of the image's layers.
     """
     found = []
-    for directory, subdirectories, files in os.walk(upper):
-        parent = directory.removeprefix(upper)
-        for name in (*subdirectories, *files):
-            container_path, full_path = f"{parent}/{name}", f"{directory}/{name}"
-            try:
-                status = os.lstat(full_path)
-                is_injected = (
-                    container_path == _INJECTED_FILES_DIR
-                    and stat.S_ISDIR(status.st_mode)
-                    and _has_only_injected_files(full_path)
-                )
-            except FileNotFoundError:
-                continue  # deleted in the meantime
-            if is_injected or container_path in INJECTED_FILES:
-                continue
-            kind = "C" if any(os.path.lexists(f"{layer}{container_path}") for layer in lower) else "A"
-            if stat.S_ISCHR(status.st_mode) and status.st_rdev == 0:
-                kind = "D"
-            found.append((kind, container_path))
+    for path, status in walk_status(upper, ignore_error):
+        container_path = f"/{path}"
+        is_etc = container_path == _INJECTED_FILES_DIR and stat.S_ISDIR(status.st_mode)
+        if container_path in INJECTED_FILES or (is_etc and _has_only_injected_files(upper)):
+            continue
+        kind = "C" if any(os.path.lexists(f"{layer}{container_path}") for layer in lower) else "A"
+        if stat.S_ISCHR(status.st_mode) and status.st_rdev == 0:
+            kind = "D"
+        found.append((kind, container_path))
     return sorted(found, key=lambda change: change[1])
 
 
-def _has_only_injected_files(etc: str) -> bool:
-    return all(f"{_INJECTED_FILES_DIR}/{name}" in INJECTED_FILES for name in os.listdir(etc))  # noqa: PTH208 (names only)
+def _has_only_injected_files(upper: str) -> bool:
+    entries = walk(upper + _INJECTED_FILES_DIR, ignore_error)
+    return all(f"{_INJECTED_FILES_DIR}/{entry.name}" in INJECTED_FILES for _, _, entry in entries)
 
 
 def iter_batches(rows: Callable[[], list[_T]], count: int) -> Iterator[list[_T]]:
@@ -159,4 +151,4 @@ def _stat(full_path: Path, path: str, *, follow: bool) -> FileStat:
     link = os.path.realpath(full_path) if stat.S_ISLNK(found.st_mode) else ""
     if _requires_directory(path) and not stat.S_ISDIR(found.st_mode):
         raise invalid(f"{path} is not a directory in the container")
-    return FileStat(tar.archive_name(path), found.st_size, found.st_mode, link, found.st_mtime)
+    return FileStat(tar.top_entry_name(path), found.st_size, found.st_mode, link, found.st_mtime)

@@ -22,11 +22,12 @@ import structlog
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.mounts import PLACEHOLDER_FILES, is_system_path
 from swarmpy.util.files import write_atomic
+from swarmpy.util.trees import raise_error, walk
 from swarmpy.worker.volume.mount_syscalls import mount_points
 
 _FILE: Final = "directory-mounts.json"
 _MAX_PATHS: Final = 1000
-_MAX_EMPTY_DIRECTORIES: Final = 100
+_MAX_EMPTY_ENTRIES: Final = 200
 _log = structlog.get_logger()
 
 
@@ -74,19 +75,11 @@ class DirectoryMountLog:
 
 def has_no_files(path: str) -> bool:
     """Return True only if a path is known to be missing, or to hold nothing but a few directories and placeholders."""
-    pending = [path]
-    for _ in range(_MAX_EMPTY_DIRECTORIES):
-        try:
-            with os.scandir(pending.pop()) as entries:
-                for entry in entries:
-                    if entry.is_dir(follow_symlinks=False) and len(pending) < _MAX_EMPTY_DIRECTORIES:
-                        pending.append(entry.path)
-                    elif entry.name not in PLACEHOLDER_FILES:
-                        return False
-        except FileNotFoundError:
-            pass  # a directory that does not exist has no files
-        except OSError:
-            return False
-        if not pending:
-            return True
-    return False
+    try:
+        for count, (_, _, entry) in enumerate(walk(f"{path}/.", raise_error)):
+            is_file = not entry.is_dir(follow_symlinks=False) and entry.name not in PLACEHOLDER_FILES
+            if is_file or count == _MAX_EMPTY_ENTRIES:
+                return False
+    except OSError:
+        return False
+    return True

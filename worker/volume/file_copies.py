@@ -1,7 +1,8 @@
-"""Finding and copying single files for backups and restores. The functions block, and raise OSError."""
+"""Finding, recognizing and copying single files of users. The functions block, and raise OSError."""
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import itertools
 import os
@@ -11,7 +12,11 @@ import subprocess
 from collections.abc import Collection, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from pathlib import Path
 from typing import Final
+
+from swarmpy.model.storage.engines import SQLITE_HEADER
+from swarmpy.util.trees import open_keeping_atime, pinned
 
 DATA: Final = "_data"
 """The name of the directory that every backup of files has at its top."""
@@ -67,6 +72,15 @@ def _find(trees: Sequence[str], since: float, skipped: Collection[str]) -> list[
     if causes or result.returncode not in (0, 1):
         raise OSError(errno.EIO, f"find failed: {os.fsdecode(causes[0]) if causes else result.returncode}")
     return os.fsdecode(result.stdout).split("\0")[:-1]
+
+
+def is_sqlite(name: Path | str, parent: int | None = None) -> bool:
+    """Return whether a path is a regular file with an SQLite database. A link is not followed."""
+    with contextlib.suppress(FileNotFoundError), pinned(name, parent) as (path, status):
+        if stat.S_ISREG(status.st_mode):
+            with open(path, "rb", buffering=0, opener=open_keeping_atime) as file:
+                return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
+    return False
 
 
 def escape_pattern(path: str) -> str:

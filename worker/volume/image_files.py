@@ -32,7 +32,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.model.base import Model
 from swarmpy.model.storage.engines import DATABASE_MARKERS, JOURNAL_SUFFIXES
 from swarmpy.util.files import sync_file_system, write_atomic
-from swarmpy.util.trees import is_empty_directory, iter_names
+from swarmpy.util.trees import ignore_error, is_empty_directory, iter_names, walk
 from swarmpy.worker.volume.store import copy_metadata
 from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
@@ -102,7 +102,7 @@ class Comparison(NamedTuple):
 def list_directory(directory: str, output: int) -> None:
     """Write the listing of a directory in the current root to a file descriptor."""
     root = Path(os.path.realpath(directory))
-    paths = (Path(parent, name) for parent, directories, files in os.walk(root) for name in (*directories, *files))
+    paths = (Path(root, parent, entry.name) for _, parent, entry in walk(root, ignore_error))
     listing = {_key(path.relative_to(root)): found for path in (root, *paths) if (found := _describe(path))}
     with os.fdopen(output, "wb") as file:
         file.write(msgspec.json.encode(listing))
@@ -252,10 +252,10 @@ def _is_in_the_way(data: Path, origins: list[Listing], new: Listing, key: str) -
     parents = _inspect(data, _parents(key))
     if any(entry.content != _DIRECTORY and not _is_from(origins, parents, name) for name, entry in parents.items()):
         return True
-    path = data / _path(key)
     if _content(new, key) in ("", _DIRECTORY) or _content(_inspect(data, [key]), key) != _DIRECTORY:
         return False
-    return not all(any(_key(child.relative_to(data)) in origin for origin in origins) for child in path.rglob("*"))
+    children = (_key(Path(_path(key), parent, entry.name)) for _, parent, entry in walk(data / _path(key)))
+    return not all(any(child in origin for origin in origins) for child in children)
 
 
 def _is_unmodified(data: Path, listings: list[Listing]) -> bool:

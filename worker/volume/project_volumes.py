@@ -7,6 +7,8 @@ import os
 from pathlib import Path, PurePosixPath
 from typing import Final
 
+from swarmpy.util.trees import is_empty_directory
+
 _FLAGS: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _NEW_MODE: Final = 0o755
 
@@ -37,9 +39,7 @@ def prepare_directory(volume: Path, subpath: str, owner: tuple[int, int] | None,
 
 
 def _hand_over(descriptor: int, owner: tuple[int, int] | None, mode: int) -> None:
-    with os.scandir(descriptor) as entries:
-        is_empty = next(entries, None) is None
-    if is_empty and os.fstat(descriptor).st_uid == os.geteuid():
+    if is_empty_directory(descriptor) and os.fstat(descriptor).st_uid == os.geteuid():
         os.fchmod(descriptor, mode)
         if owner is not None:
             os.fchown(descriptor, *owner)

@@ -145,12 +145,12 @@ async def _copy_from_container(
         async for chunk in chunks:
             write_bytes(session.out, chunk)
         return
-    from swarmpy.util.archive.tar import archive_name
+    from swarmpy.util.archive.tar import top_entry_name
 
     found = await containers.stat(ref, path, follow=follow)
     # Take the file name from the path that the user typed, not from the node's response. A compromised node must not
     # choose where files are written.
-    local_path, rename = _resolve_local_destination(target, archive_name(path), is_directory=found.directory)
+    local_path, rename = _resolve_local_destination(target, top_entry_name(path), is_directory=found.directory)
     unpack = _unpack if found.directory else _unpack_file
     try:
         await unpack(chunks, local_path, rename=rename, owners=owners)

@@ -32,7 +32,7 @@ def refers_to_directory_contents(path: str) -> bool:
     return path.rstrip("/").rpartition("/")[2] == "."
 
 
-def archive_name(path: str) -> str:
+def top_entry_name(path: str) -> str:
     """Return the name that `path` gets in an archive.
 
     Clients rename entries based on the last component of the path they requested. If that component is `.`, the name

@@ -20,6 +20,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux.syscalls import check_result
+from swarmpy.util.trees import is_empty_directory
 from swarmpy.worker.containerd.types import Mount
 from swarmpy.worker.executor.container.tree_copy import FileMetadata, copy_into
 from swarmpy.worker.volume import mount_syscalls
@@ -230,8 +231,7 @@ def find_directory(path: str) -> ImageDirectory | None:
     except (FileNotFoundError, NotADirectoryError):
         return None
     try:
-        with os.scandir(descriptor) as entries:
-            return ImageDirectory(FileMetadata.from_fd(descriptor), next(entries, None) is None)
+        return ImageDirectory(FileMetadata.from_fd(descriptor), is_empty_directory(descriptor))
     finally:
         os.close(descriptor)
 

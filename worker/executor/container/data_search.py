@@ -5,8 +5,6 @@ A running container may change its files at any time, so the search follows no l
 
 from __future__ import annotations
 
-import contextlib
-import errno
 import itertools
 import os
 import posixpath
@@ -19,20 +17,19 @@ from swarmpy.model.storage.engines import (
     DATABASE_MARKERS,
     DATABASE_SUFFIXES,
     JOURNAL_SUFFIXES,
-    SQLITE_HEADER,
     is_disposable_directory,
     is_disposable_file,
     is_in_disposable,
 )
 from swarmpy.model.storage.written_files import FileKind, classify, is_in_cache
-from swarmpy.worker.machine.access_times import open_keeping_atime
+from swarmpy.util.trees import walk
+from swarmpy.worker.volume.file_copies import is_sqlite
 
 MAX_DEPTH: Final = 64
 MAX_PATH_BYTES: Final = 2048
 """Directories with longer paths are skipped, since the host paths of their files might exceed the kernel's limit."""
 
 _SQLITE_MIN_PAGE_BYTES: Final = 512
-_CHANGED_MEANWHILE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 
 class SearchRoot(NamedTuple):
@@ -108,56 +105,54 @@ def _search_root(root: SearchRoot) -> Iterator[DataFile | None]:
         if root.is_exhaustive or (is_data and not is_in_disposable(directory)):
             yield DataFile(root, root.target, root.target.endswith(DATABASE_SUFFIXES))
     elif root.is_exhaustive or root.mount_points is not None or not is_in_disposable(directory):
-        yield from _search_directory(root, None, str(root.source), directory)
+        yield from _search_directory(root, directory)
 
 
-def is_within_limits(directory: str) -> bool:
+def _is_within_limits(directory: str) -> bool:
     return directory.count("/") <= MAX_DEPTH and len(os.fsencode(directory)) <= MAX_PATH_BYTES
 
 
-def _search_directory(root: SearchRoot, parent: int | None, name: str, directory: str) -> Iterator[DataFile | None]:
-    """Yield a DataFile or None for every entry below a directory, so that the caller can limit the entries read."""
-    with contextlib.ExitStack() as stack:
-        try:
-            descriptor = open_keeping_atime(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, parent)
-            stack.callback(os.close, descriptor)
-            entries = stack.enter_context(os.scandir(descriptor))
-        except OSError as error:
-            if error.errno not in _CHANGED_MEANWHILE:
-                raise
-            return
-        for entry in entries:
-            if entry.is_dir(follow_symlinks=False):
-                yield None
-                below = f"{directory}{entry.name}/"
-                if root.mount_points is not None and is_within_limits(below):
-                    yield from _search_own_directory(root, descriptor, entry.name, below)
-                elif (root.is_exhaustive or not is_disposable_directory(below)) and is_within_limits(below):
-                    yield from _search_directory(root, descriptor, entry.name, below)
-                continue
-            try:
-                found = _classify(root, descriptor, entry, directory)
-            except FileNotFoundError:
-                found = None
-            yield found
+def _search_directory(root: SearchRoot, top: str) -> Iterator[DataFile | None]:
+    """Yield a DataFile or None for every entry below a root, so that the caller can limit the entries read."""
+
+    def enters(path: str) -> bool:
+        if not _is_within_limits(below := f"{top}{path}/"):
+            return False
+        if root.mount_points is not None:
+            return not is_in_cache(below)
+        return root.is_exhaustive or not is_disposable_directory(below)
+
+    previous = ""  # the directory of the previous entry
+    for parent, directory, entry in walk(root.source, enters=enters, contents_first=True):
+        if not entry.is_dir(follow_symlinks=False):
+            yield _classify(root, parent, entry, top + directory)
+        elif root.mount_points is not None and _is_within_limits(below := f"{top}{directory}{entry.name}/"):
+            yield _classify_own_directory(root, parent, entry.name, below, has_entries=top + previous == below)
+        else:
+            yield None
+        previous = directory
 
 
-def _search_own_directory(root: SearchRoot, parent: int, name: str, directory: str) -> Iterator[DataFile | None]:
-    """Search a directory of a container's own files. A changed cache counts as one entry, however large it is."""
-    entries, is_cache, is_empty = _search_directory(root, parent, name, directory), is_in_cache(directory), True
-    for found in entries:
-        is_empty = False
-        if not is_cache:
-            yield found
-        elif found and found.has_content:
-            yield DataFile(root, directory, False, FileKind.DISPOSABLE)
-            return
-    if is_empty and root.since_ns == 0 and name not in (root.mount_points or ()):  # a new directory in an overlay
-        yield DataFile(root, directory, False, FileKind.DISPOSABLE, has_content=False)
+def _classify_own_directory(
+    root: SearchRoot, parent: int, name: str, directory: str, *, has_entries: bool
+) -> DataFile | None:
+    """Classify a directory of a container's own files. A changed cache counts as one entry, however large it is."""
+    if is_in_cache(directory):
+        cached = walk(name, enters=lambda path: _is_within_limits(f"{directory}{path}/"), parent=parent)
+        for descriptor, path, entry in cached:
+            has_entries = True
+            found = not entry.is_dir(follow_symlinks=False) and _classify(root, descriptor, entry, directory + path)
+            if found and found.has_content:
+                return DataFile(root, directory, False, FileKind.DISPOSABLE)
+    is_new = not has_entries and root.since_ns == 0 and name not in (root.mount_points or ())  # in an overlay
+    return DataFile(root, directory, False, FileKind.DISPOSABLE, has_content=False) if is_new else None
 
 
 def _classify(root: SearchRoot, parent: int, entry: os.DirEntry[str], directory: str) -> DataFile | None:
-    name, info = entry.name, entry.stat(follow_symlinks=False)
+    try:
+        name, info = entry.name, entry.stat(follow_symlinks=False)
+    except FileNotFoundError:
+        return None
     may_be_database = root.is_written(info) and (root.mount_points is None or not is_in_cache(directory))
     if may_be_database and (database := _find_database(root, parent, name, info, directory)):
         return database
@@ -177,25 +172,11 @@ def _find_database(root: SearchRoot, parent: int, name: str, info: os.stat_resul
         return DataFile(root, directory, is_database=True)
     if name.endswith(JOURNAL_SUFFIXES):  # all of a database's writes so far may be in its journal
         database = next(name.removesuffix(suffix) for suffix in JOURNAL_SUFFIXES if name.endswith(suffix))
-        if database.endswith(DATABASE_SUFFIXES) or _is_sqlite(parent, database):
+        if database.endswith(DATABASE_SUFFIXES) or is_sqlite(database, parent):
             return DataFile(root, directory + database, is_database=True)
-    if name.endswith(DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and _is_sqlite(parent, name)):
+    if name.endswith(DATABASE_SUFFIXES) or (info.st_size % _SQLITE_MIN_PAGE_BYTES == 0 and is_sqlite(name, parent)):
         return DataFile(root, directory + name, is_database=True)
     return None
-
-
-def _is_sqlite(parent: int, name: str) -> bool:
-    try:
-        pinned = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
-    except FileNotFoundError:
-        return False
-    try:
-        if not stat.S_ISREG(os.fstat(pinned).st_mode):
-            return False
-        with open(f"/proc/self/fd/{pinned}", "rb", buffering=0, opener=open_keeping_atime) as file:
-            return file.read(len(SQLITE_HEADER)) == SQLITE_HEADER
-    finally:
-        os.close(pinned)
 
 
 def with_journals(found: DataFile) -> list[str]:

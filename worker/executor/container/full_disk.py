@@ -14,8 +14,6 @@ Only a task that an update replaces, or that is removed, loses its files. A cras
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import os
 from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Final
@@ -26,6 +24,7 @@ from swarmpy.daemon.full_disk import DiskReserve
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.states import FileFate, TaskState
 from swarmpy.reasons import Reason
+from swarmpy.util.trees import ignore_error, walk_status
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.executor.container.files import ContainerFiles
@@ -138,13 +137,10 @@ class FullDiskRelief:
 
 def _is_large(directories: Iterable[Path]) -> bool:
     """Return whether the directories together reach `LARGE_BYTES` or `LARGE_FILES`. The scan stops at either limit."""
-    pending, files, size_bytes = list(directories), 0, 0
-    while pending:
-        with contextlib.suppress(OSError), os.scandir(pending.pop()) as entries:  # a running task changes its files
-            for entry in entries:
-                files, size_bytes = files + 1, size_bytes + 512 * entry.stat(follow_symlinks=False).st_blocks
-                if files >= LARGE_FILES or size_bytes >= LARGE_BYTES:
-                    return True
-                if entry.is_dir(follow_symlinks=False):
-                    pending.append(Path(entry.path))
+    size_bytes = 0
+    entries = (info for directory in directories for _, info in walk_status(f"{directory}/.", ignore_error))
+    for files, info in enumerate(entries, 1):
+        size_bytes += 512 * info.st_blocks
+        if files >= LARGE_FILES or size_bytes >= LARGE_BYTES:
+            return True
     return False

@@ -38,8 +38,8 @@ from swarmpy.worker.containerd import types
 from swarmpy.worker.containerd.task_list import ListProcesses
 from swarmpy.worker.containerd.types import ProcessStatus
 from swarmpy.worker.executor.container.files import ContainerFiles
-from swarmpy.worker.executor.container.rescued_volumes import link_tree
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
+from swarmpy.worker.executor.container.tree_copy import link_tree
 from swarmpy.worker.executor.directories import disk_error
 from swarmpy.worker.executor.protocol import MissingImageVolumesError
 from swarmpy.worker.image.types import Image
@@ -234,7 +234,7 @@ def _move_files(source: Path, data_dir: Path) -> None:
     if source.is_symlink() or not source.is_dir():
         return
     try:
-        link_tree(source, data_dir)
+        link_tree(source, data_dir.resolve())
         sync_file_system(data_dir)
         remove_user_files(RemovalReason("a volume has them now", data_dir.is_dir), [source])
     except OSError as error:

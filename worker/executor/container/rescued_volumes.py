@@ -6,11 +6,9 @@ can set labels.
 
 from __future__ import annotations
 
-import errno
 import hashlib
 import os
 import posixpath
-import shutil
 import stat
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
@@ -23,8 +21,9 @@ import structlog
 from swarmpy.model.base import Model
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.util.files import sync_file_system, write_atomic
-from swarmpy.util.trees import iter_names
-from swarmpy.worker.executor.container.data_search import DataFile, is_within_limits, with_journals
+from swarmpy.util.trees import walk, walk_status
+from swarmpy.worker.executor.container.data_search import DataFile, with_journals
+from swarmpy.worker.executor.container.tree_copy import link_tree
 from swarmpy.worker.volume.store import VolumeStore
 
 MAX_PER_REPLICA: Final = 5
@@ -112,7 +111,8 @@ def fill_volume(volumes: VolumeStore, rescue: Rescue, found: Iterable[DataFile])
     """
     data_dir = volumes.data_dir(rescue.files.volume)
     link_files(data_dir, rescue.files.directory, found)
-    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=_size_bytes(data_dir)))
+    size_bytes = sum(info.st_size for _, info in walk_status(data_dir) if not stat.S_ISDIR(info.st_mode))
+    save_rescue(volumes, msgspec.structs.replace(rescue, size_bytes=size_bytes))
 
 
 def link_files(data_dir: Path, base: str, found: Iterable[DataFile]) -> None:
@@ -123,11 +123,6 @@ def link_files(data_dir: Path, base: str, found: Iterable[DataFile]) -> None:
             if os.path.lexists(source) and _create_parents(data_dir, relative, source, file.root.source):
                 link_tree(source, data_dir / relative)
     sync_file_system(data_dir)
-
-
-def _size_bytes(path: Path) -> int:
-    info = path.lstat()
-    return sum(_size_bytes(path / name) for name in iter_names(path)) if stat.S_ISDIR(info.st_mode) else info.st_size
 
 
 def save_rescue(volumes: VolumeStore, rescue: Rescue) -> None:
@@ -144,17 +139,15 @@ def with_digests(volumes: VolumeStore, rescues: Sequence[Rescue]) -> list[Rescue
     return result
 
 
-def _digest(path: Path) -> str:
+def _digest(data_dir: Path) -> str:
     """Return a digest of a tree's names, contents and link targets."""
-    mode = path.lstat().st_mode
-    if stat.S_ISREG(mode):
-        with path.open("rb") as file:
-            return hashlib.file_digest(file, "sha256").hexdigest()
-    if not stat.S_ISDIR(mode):
-        return f"link to {path.readlink()}" if stat.S_ISLNK(mode) else ""
-    total = 0  # a sum, because a large directory is listed in no particular order
-    for name in iter_names(path):
-        total += int.from_bytes(hashlib.sha256(os.fsencode(f"{name}\0{_digest(path / name)}")).digest())
+    total = 0  # a sum, because directories are listed in no particular order
+    for parent, directory, entry in walk(data_dir):
+        content = f"link to {os.readlink(entry.name, dir_fd=parent)}" if entry.is_symlink() else ""
+        if entry.is_file(follow_symlinks=False):
+            with os.fdopen(os.open(entry.name, os.O_RDONLY | os.O_NOFOLLOW, dir_fd=parent), "rb") as file:
+                content = hashlib.file_digest(file, "sha256").hexdigest()
+        total += int.from_bytes(hashlib.sha256(os.fsencode(f"{directory}{entry.name}\0{content}")).digest())
     return f"directory {total:x}"
 
 
@@ -165,49 +158,12 @@ def _create_parents(data_dir: Path, relative: Path, source: Path, top: Path) -> 
     """
     for parent, like in reversed(list(zip(relative.parents, source.parents, strict=False))):
         directory = data_dir / parent
-        if not _create_directory(directory):
+        if not os.path.lexists(directory):
+            directory.mkdir(mode=0o755)
+        if not stat.S_ISDIR(directory.lstat().st_mode):  # such as a symlink that was copied from the task's files
             return False
         if like.is_relative_to(top):
-            _copy_owner_and_mode(directory, like.lstat())
+            info = like.lstat()
+            os.chown(directory, info.st_uid, info.st_gid)
+            directory.chmod(stat.S_IMODE(info.st_mode))
     return True
-
-
-def _create_directory(path: Path) -> bool:
-    """Create a directory if the path is free, and return whether the path is a directory.
-
-    The path may already hold a symlink that was copied from the task's files. It does not count as a directory.
-    """
-    if not os.path.lexists(path):
-        path.mkdir(mode=0o755)
-    return stat.S_ISDIR(path.lstat().st_mode)
-
-
-def link_tree(source: Path, target: Path) -> None:
-    """Hard-link a file or a directory's files, or copy them if linking fails."""
-    info = source.lstat()
-    if stat.S_ISDIR(info.st_mode):
-        if not is_within_limits(str(target)) or not _create_directory(target):
-            return
-        _copy_owner_and_mode(target, info)
-        for name in iter_names(source):
-            link_tree(source / name, target / name)
-    elif not os.path.lexists(target) and (stat.S_ISREG(info.st_mode) or stat.S_ISLNK(info.st_mode)):
-        try:
-            os.link(source, target, follow_symlinks=False)
-        except OSError as error:
-            if error.errno not in (errno.EXDEV, errno.EPERM, errno.EMLINK):
-                raise
-            _copy_file(source, target, info)
-
-
-def _copy_file(source: Path, target: Path, info: os.stat_result) -> None:
-    partial = target.with_name(".rescue-partial")
-    partial.unlink(missing_ok=True)
-    shutil.copy2(source, partial, follow_symlinks=False)
-    os.chown(partial, info.st_uid, info.st_gid, follow_symlinks=False)
-    partial.rename(target)
-
-
-def _copy_owner_and_mode(directory: Path, info: os.stat_result) -> None:
-    os.chown(directory, info.st_uid, info.st_gid)
-    directory.chmod(stat.S_IMODE(info.st_mode))

@@ -36,7 +36,7 @@ from swarmpy.model.storage.written_files import TMP
 from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
-from swarmpy.util.trees import raise_error, walk
+from swarmpy.util.trees import raise_error, walk_status
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
@@ -402,7 +402,7 @@ def _delete_all_but_data(reason: RemovalReason, roots: Sequence[SearchRoot]) -> 
             with contextlib.suppress(FileNotFoundError):
                 kept.add(path.lstat().st_ino)
             if found.path.endswith("/"):
-                walk(path, lambda _, entry: kept.add(entry.stat(follow_symlinks=False).st_ino), raise_error)
+                kept.update(info.st_ino for _, info in walk_status(path, raise_error))
 
     def is_other(entry: os.DirEntry[str]) -> bool:
         return entry.is_file(follow_symlinks=False) and entry.stat(follow_symlinks=False).st_ino not in kept

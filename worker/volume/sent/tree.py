@@ -17,10 +17,11 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final, Self
 
-from swarmpy.model.storage.engines import SQLITE_HEADER
 from swarmpy.model.storage.written_files import FileKind, classify
+from swarmpy.util import trees
 from swarmpy.util.archive.file_tree import MAX_BYTES
 from swarmpy.util.files import sync_file_system
+from swarmpy.worker.volume.file_copies import is_sqlite
 from swarmpy.worker.volume.sent.merge import Content
 from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 
@@ -51,7 +52,7 @@ class Tree:
         os.close(self._root)
 
     def subtree(self, path: str) -> Tree:
-        parent, name = self._locate(path)
+        parent, name = self.locate(path)
         return Tree(name, parent)
 
     def _forget(self) -> None:
@@ -75,13 +76,14 @@ class Tree:
             self._cached = (path, descriptor)
         return self._cached[1]
 
-    def _locate(self, path: str) -> tuple[int, str]:
+    def locate(self, path: str) -> tuple[int, str]:
+        """Return the descriptor of a path's directory, which is valid until the next call, and the path's name."""
         parent, _, name = path.rpartition("/")
         return self._directory(parent), "." if self._has_top_alias and not parent else _checked(name)
 
     def status(self, path: str) -> os.stat_result | None:
         try:
-            parent, name = self._locate(path)
+            parent, name = self.locate(path)
             return os.lstat(name, dir_fd=parent)
         except OSError as error:
             if isinstance(error, _ABSENT) or error.errno == errno.ENAMETOOLONG:
@@ -109,15 +111,9 @@ class Tree:
                 elif name != STATE_DIR or not self._has_top_alias:
                     pending.append(below)
 
-    @contextlib.contextmanager
-    def pinned(self, path: str) -> Iterator[tuple[Path, os.stat_result]]:
-        """Yield a path that keeps naming the same file, whatever happens to `path`, and the file's status."""
-        parent, name = self._locate(path)
-        descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=parent)
-        try:
-            yield Path(f"/proc/self/fd/{descriptor}"), os.fstat(descriptor)
-        finally:
-            os.close(descriptor)
+    def pinned(self, path: str) -> contextlib.AbstractContextManager[tuple[Path, os.stat_result]]:
+        parent, name = self.locate(path)
+        return trees.pinned(name, parent)
 
     def read(self, path: str, max_bytes: int) -> bytes:
         """Return the start of a regular file; nothing for any other path."""
@@ -135,7 +131,7 @@ class Tree:
             with self.pinned(path) as (pinned, status):
                 kind = stat.S_IFMT(status.st_mode)
                 if kind == stat.S_IFLNK:
-                    parent, name = self._locate(path)
+                    parent, name = self.locate(path)
                     return Content(kind, hashlib.sha256(os.fsencode(os.readlink(name, dir_fd=parent))).digest())
                 if kind != stat.S_IFREG or status.st_size > max_bytes:
                     return Content(kind)
@@ -145,12 +141,16 @@ class Tree:
             return None
 
     def is_database(self, path: str) -> bool:
-        is_named_so = classify(f"/{posixpath.basename(path)}") is FileKind.DATABASE
-        return is_named_so or self.read(path, len(SQLITE_HEADER)) == SQLITE_HEADER
+        if classify(f"/{posixpath.basename(path)}") is FileKind.DATABASE:
+            return True
+        with contextlib.suppress(*_ABSENT):
+            parent, name = self.locate(path)
+            return is_sqlite(name, parent)
+        return False
 
     def make_directory(self, path: str, mode: int = 0o700, owner: tuple[int, int] | None = None) -> None:
         """Create a directory, unless something is at its path."""
-        parent, name = self._locate(path)
+        parent, name = self.locate(path)
         try:
             os.mkdir(name, 0o700, dir_fd=parent)
         except FileExistsError:
@@ -171,7 +171,7 @@ class Tree:
 
     def create(self, path: str, mode: int, data: bytes, owner: tuple[int, int] | None, modified_at: int = 0) -> None:
         """Create a file or a symbolic link, according to `mode`. Raises FileExistsError."""
-        parent, name = self._locate(path)
+        parent, name = self.locate(path)
         if stat.S_ISLNK(mode):
             os.symlink(os.fsdecode(data), name, dir_fd=parent)
             return
@@ -212,7 +212,7 @@ class Tree:
         self.copy_directories(source, "" if new_path else posixpath.dirname(path))
         temporary = self._temporary_beside(new_path or path)
         with source.pinned(path) as (original, status):
-            (source_parent, name), (parent, _) = source._locate(path), self._locate(temporary)
+            (source_parent, name), (parent, _) = source.locate(path), self.locate(temporary)
             try:
                 os.link(name, _TEMPORARY, src_dir_fd=source_parent, dst_dir_fd=parent, follow_symlinks=False)
             except OSError as error:
@@ -235,7 +235,7 @@ class Tree:
     def move_in(self, source: Tree, path: str, new_path: str) -> None:
         """Rename a file of any tree on this file system to `new_path`, in place of any file there."""
         with source.subtree(posixpath.dirname(path)) if "/" in path else Tree(".", source._root) as directory:
-            parent, name = self._locate(new_path)
+            parent, name = self.locate(new_path)
             os.rename(posixpath.basename(path), name, src_dir_fd=directory._root, dst_dir_fd=parent)
         source._forget()
 
@@ -243,7 +243,7 @@ class Tree:
         """Remove what is at a path. A directory stays unless it is empty."""
         if (status := self.status(path)) is None:
             return
-        parent, name = self._locate(path)
+        parent, name = self.locate(path)
         try:
             (os.rmdir if stat.S_ISDIR(status.st_mode) else os.unlink)(name, dir_fd=parent)
         except OSError as error:
@@ -254,7 +254,7 @@ class Tree:
         """Remove a directory with its contents, if there is one at the path, and `reason` holds."""
         if (status := self.status(path)) is None or not stat.S_ISDIR(status.st_mode):
             return
-        parent, name = self._locate(path)
+        parent, name = self.locate(path)
         if name == ".":
             raise OSError(errno.EISDIR, "a volume cannot be replaced with a file", path)
         with Tree(".", parent) as pinned:  # the reason may use this tree, which closes `parent`

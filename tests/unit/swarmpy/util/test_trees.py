@@ -33,13 +33,39 @@ def test_directory_that_becomes_a_link_is_not_entered(tmp_path: Path) -> None:
         (tree / name).mkdir(parents=True)
     visited, skipped = list[str](), list[Path]()
 
-    def replace_the_other(_parent: int, entry: os.DirEntry[str]) -> None:
+    for _, _, entry in trees.walk(tree, lambda path, _: skipped.append(path), contents_first=True):
         visited.append(entry.name)
         (other := tree / ("b" if entry.name == "a" else "a")).rmdir()
         other.symlink_to(outside)
-
-    trees.walk(tree, replace_the_other, lambda path, _: skipped.append(path))
     assert sorted([*visited, *(path.name for path in skipped)]) == ["a", "b"]
+
+
+def test_walk_yields_directories_before_or_after_their_contents(tmp_path: Path) -> None:
+    (tmp_path / "a/a/declined/below").mkdir(parents=True)
+
+    def paths(*, contents_first: bool) -> list[str]:
+        steps = trees.walk(tmp_path, enters=lambda path: path != "a/a/declined", contents_first=contents_first)
+        return [directory + entry.name for _, directory, entry in steps]
+
+    assert paths(contents_first=False) == ["a", "a/a", "a/a/declined"]
+    assert paths(contents_first=True) == ["a/a/declined", "a/a", "a"]
+
+
+def test_entries_that_vanish_are_skipped(tmp_path: Path) -> None:
+    for name in "abc":
+        (tmp_path / name / "below").mkdir(parents=True)
+    found = []
+    for path, _ in trees.walk_status(tmp_path, trees.raise_error):
+        found.append(path)
+        trees.remove_contents(tmp_path)
+    assert len(found) == 1
+
+
+def test_abandoned_walk_leaks_no_descriptor(tmp_path: Path) -> None:
+    (tmp_path / "a/b/c").mkdir(parents=True)
+    descriptors = len(list(Path("/proc/self/fd").iterdir()))
+    assert any(path == "a/b/c" for path, _ in trees.walk_status(tmp_path))
+    assert len(list(Path("/proc/self/fd").iterdir())) <= descriptors
 
 
 def test_error_skips_one_entry_and_leaks_no_descriptor(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
