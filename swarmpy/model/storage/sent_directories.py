@@ -87,7 +87,7 @@ class SentDirectory(Model, frozen=True):
         return self.target if location.endswith("/") and self.location.startswith(location) else ""
 
 
-def archive_name(parts: Sequence[FileReference]) -> str:
+def common_part_name(parts: Sequence[FileReference]) -> str:
     """Return the name that the parts of an archive have in common. It stays the same when the files change."""
     return parts[0].source.rpartition(".")[0]
 

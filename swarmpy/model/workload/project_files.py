@@ -19,7 +19,7 @@ from typing import NamedTuple
 from swarmpy.errors import precondition
 from swarmpy.model.spec.payloads import archives
 from swarmpy.model.spec.service_spec import ServiceSpec, TaskSpec
-from swarmpy.model.storage.sent_directories import SentDirectory, archive_name, is_within
+from swarmpy.model.storage.sent_directories import SentDirectory, common_part_name, is_within
 from swarmpy.model.workload.service import Service
 
 
@@ -48,7 +48,7 @@ def mounted_files_of(task: TaskSpec, directories: Iterable[SentDirectory]) -> It
     sent = archives(task.container)
     for directory in directories:
         if directory.root and (parts := sent.get(directory.target)):
-            yield MountedFiles(directory, archive_name(parts), tuple(part.payload for part in parts))
+            yield MountedFiles(directory, common_part_name(parts), tuple(part.payload for part in parts))
 
 
 def changed_directories(service: Service, spec: ServiceSpec) -> list[MountedFiles]:

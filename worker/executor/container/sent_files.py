@@ -25,7 +25,7 @@ from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.storage.image_volumes import is_image_volume
 from swarmpy.model.storage.mount_records import mounts_of
-from swarmpy.model.storage.sent_directories import CURRENT_TREE, SENT_VOLUME_LABEL, SentDirectory, archive_name
+from swarmpy.model.storage.sent_directories import CURRENT_TREE, SENT_VOLUME_LABEL, SentDirectory, common_part_name
 from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.volume import LOCAL, OWNER_LABEL
 from swarmpy.model.workload.helper_services import helped_name, is_helper
@@ -276,7 +276,7 @@ class SentFiles:
         user = (self._files(task.id).spec() or {})["process"]["user"]
         mode = 0 if directory.read_only else WritableTree(directory.target, 0).directory_mode(user["uid"])
         return Archive(
-            name=archive_name(parts),
+            name=common_part_name(parts),
             version=" ".join(part.payload for part in parts),
             service=helped_name(task.version.name),
             location=directory.location,
