@@ -31,6 +31,7 @@ from tests.support.images import busybox_image, write_layout_tar
 from tests.support.oidc import FakeIssuer
 from tests.support.overlay_swarm import OverlaySwarm
 from tests.support.pages import blocks, commands
+from tests.support.sshd import write_script
 
 pytestmark = [
     pytest.mark.e2e,
@@ -256,6 +257,10 @@ async def test_the_ci_recipes_deploy_and_remove_stacks(swarm, project, tmp_path)
             assert await gitlab_job("plan", [plan], ref="main", ref_protected="true") == set()  # uploads no image
             assert await github_job(event_name="push", ref="refs/heads/main") == {"shop_web"}
             assert await github_job("7", "opened", event_name="pull_request") == {"shop_web", "shop-pr-7_web"}
+            write_script(tmp_path / "gh", '[ "$3" = 7 ] && echo OPEN || echo CLOSED')
+            environ["PATH"] = f"{tmp_path}:{environ['PATH']}"
+            assert "shop-pr-6_web" in await github_job("6", "opened", event_name="pull_request")
+            assert await github_job(action="schedule", event_name="schedule") == {"shop_web", "shop-pr-7_web"}
             assert await github_job("7", "closed", event_name="pull_request") == {"shop_web"}
             assert await gitlab_job("deploy", ref="main", ref_protected="true") == {"shop_web"}
             assert await gitlab_job("preview", pipeline_source="merge_request_event") == {"shop_web", "shop-pr-8_web"}
