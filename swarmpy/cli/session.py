@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TextIO, TypeVar
 
 import click
 
-from swarmpy.errors import SwarmError, invalid, not_supported
+from swarmpy.errors import Code, SwarmError, invalid, not_supported
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_UPDATE_ATTEMPTS: Final = 8
 DOCKER_PROGRAM_NAME: Final = "docker"
 """When invoked through a symlink with this name, the CLI calls itself `docker`, as scripts that parse it expect."""
 PLUGIN_DIRS: Final = tuple(
@@ -274,6 +275,17 @@ class Session:
 
     def _warn_of_failover(self, message: str) -> None:
         self.warn_once(f"Warning: {message}")
+
+    def run_update(self, work: Callable[[Client], Coroutine[Any, Any, T]]) -> T:
+        """Run `work`, which reads an object and writes a change to it. Repeat it after a concurrent modification."""
+        from swarmpy.util.clock import SystemClock
+        from swarmpy.util.retry import retry
+
+        def is_conflict(error: SwarmError) -> bool:
+            return error.code is Code.OUT_OF_SEQUENCE
+
+        clock = self.clock or SystemClock()
+        return self.run(lambda client: retry(lambda: work(client), clock, when=is_conflict, attempts=_UPDATE_ATTEMPTS))
 
     def run(
         self, work: Callable[[Client], Coroutine[Any, Any, T]], *, connect: Callable[[], Client] | None = None

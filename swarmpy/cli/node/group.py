@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 import click
 import msgspec
@@ -24,7 +24,7 @@ from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.session import Session
 from swarmpy.docker_json.node import node_document
-from swarmpy.errors import Code, SwarmError, invalid
+from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.model.cluster.cluster import RootCA
 from swarmpy.model.cluster.node import AbsenceCause, CloneState, Node, NodeSpec
 from swarmpy.model.cluster.rotation import issuing_digest
@@ -32,12 +32,16 @@ from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.states import Availability, NodeRole, enum_name
 from swarmpy.parsing.choices import parse_choice
 from swarmpy.parsing.pairs import parse_labels
+from swarmpy.reasons import Reason
 from swarmpy.util.suppress import suppress_code
 from swarmpy.util.template.optional_fields import sorted_by_key
 
 if TYPE_CHECKING:
     from swarmpy.client import Client, ConsensusMember, NodeFilter
     from swarmpy.model.workload.service import Service
+
+_PROMOTION_POLLS: Final = 240
+_PROMOTION_POLL_S: Final = 0.5
 
 FILTERS = ("id", "label", "membership", "name", "node.label", "role", "availability")
 _MEMBERSHIPS = ("accepted", "pending")
@@ -193,7 +197,7 @@ def update(
         node = await _get_node(client, ref)
         await _update_node(session, client, node, changed(node.spec))
 
-    session.run(work)
+    session.run_update(work)
     session.echo(ref)
 
 
@@ -272,7 +276,34 @@ def _set_role(session: Session, refs: Sequence[str], role: NodeRole) -> None:
 
 async def _update_node(session: Session, client: Client, node: Node, spec: NodeSpec) -> None:
     _warn(session, await client.nodes.impact(node.id, spec))
-    await client.nodes.update(node, spec)
+    try:
+        await client.nodes.update(node, spec)
+    except SwarmError as error:
+        if error.reason is not Reason.LAST_MANAGER:
+            raise
+        await _wait_for_promotion(session, client, node, error)
+        await client.nodes.update(node, spec)
+
+
+async def _wait_for_promotion(session: Session, client: Client, last: Node, refusal: SwarmError) -> None:
+    """Wait until a node other than `last` has become a voting manager. Raise `refusal` if none is being promoted."""
+    from swarmpy.util.clock import SystemClock
+
+    clock = session.clock or SystemClock()
+    for attempt in range(_PROMOTION_POLLS):
+        nodes = [node for node in await client.nodes.list() if node.id != last.id and not node.is_down]
+        promoted = [node for node in nodes if node.spec.role is NodeRole.MANAGER]
+        if not promoted:
+            raise refusal
+        if any(node.manager is not None and not node.manager.learner for node in promoted):
+            return
+        if attempt == 0:
+            session.warn(f"Waiting for {promoted[0].name} to become a manager")
+        await clock.sleep(_PROMOTION_POLL_S)
+    raise precondition(
+        f"{last.name} is still the last manager, because {promoted[0].name} has not finished its promotion: "
+        "see `swarmpy node ls`, and try again"
+    )
 
 
 def _warn(session: Session, warnings: Sequence[str]) -> None:

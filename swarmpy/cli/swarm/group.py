@@ -345,7 +345,7 @@ def update(
         is_new = spec.autolock and not cluster.spec.autolock
         return (await client.cluster.unlock_keys()).unlock_key if is_new else ""
 
-    new_key = session.run(work)
+    new_key = session.run_update(work)
     session.echo("Swarm updated.")
     if new_key:
         show_unlock_key(session, new_key)
