@@ -1,5 +1,5 @@
 # The part of swarmpy's installer that runs on a host, as root. A call of one function is appended to this text.
-# $min_restic is set before it. Every function can be repeated, also after an interruption.
+# $min_restic and $min_crun are set before it. Every function can be repeated, also after an interruption.
 set -eu
 umask 022
 export PATH="$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin" LC_ALL=C
@@ -188,11 +188,11 @@ select_restic() {
     if printf '%s\n' "$min_restic" "$(offered_version restic)" | sort -CV; then with_restic=true; fi
 }
 
-# Add crun to the packages to install, if apt can download it. Without it, the node uses runc.
+# Add crun to the packages to install, if apt can download one that is new enough. Without it, the node uses runc.
 select_crun() {
     if has crun || ! has apt-get; then return; fi
     update_package_lists
-    [ -n "$(offered_version crun)" ] || return 0
+    printf '%s\n' "$min_crun" "$(offered_version crun)" | sort -CV || return 0
     # The lists of a host without a network may still name the package.
     if apt-get -qq -o DPkg::Lock::Timeout=300 install -y --download-only --no-install-recommends crun >/dev/null 2>&1
     then

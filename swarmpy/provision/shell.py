@@ -69,7 +69,8 @@ def script(function: str, *arguments: str) -> str:
     """Return a shell script that calls one function of `host.sh`."""
     functions = resources.files(__package__).joinpath("host.sh").read_text()
     call = shlex.join((function, *arguments))
-    return f"#!/bin/sh\nmin_restic={MIN_VERSIONS['restic']}\n{functions}\n{call} </dev/null\n"
+    minimums = f"min_restic={MIN_VERSIONS['restic']} min_crun={MIN_VERSIONS['crun']}"
+    return f"#!/bin/sh\n{minimums}\n{functions}\n{call} </dev/null\n"
 
 
 class _PasswordNeededError(SwarmError):

@@ -159,6 +159,15 @@ async def test_a_container_sees_the_same_under_both(
 
 
 @ONCE
+async def test_read_only_files_and_init_need_no_fallback_to_runc(worker: RigWorker, tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("text")
+    file = Mount(type=MountType.BIND, source=str(tmp_path / "file"), target="/file", read_only=True)
+    tree = Mount(type=MountType.BIND, source="/dev", target="/tree", read_only=True)
+    script = "cat /file; for path in /file /tree/shm; do touch $path 2>/dev/null || printf ' ro'; done; echo"
+    assert await said(worker, script, file, tree, init=True) == "text ro ro\n"  # `said` checks the runtime
+
+
+@ONCE
 async def test_system_calls_fail_alike_under_both(worker: RigWorker, tmp_path: Path) -> None:
     host = Mount(type=MountType.BIND, source="/", target="/host", read_only=True)
     command = shlex.join(["chroot", "/host", PYTHON, "-ISc", CALL_ALL])

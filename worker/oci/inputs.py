@@ -88,7 +88,8 @@ class BindMountSpec:
 
     `recursive` controls submounts. By default they are included, and inherit `read_only` if the node supports that.
     The value `readonly` requires read-only submounts, `writable` keeps them writable, and `disabled` excludes them.
-    `flags` are those of the source's host mount, such as `ro` or `nosuid`.
+    `flags` are those of the source's host mount, such as `ro` or `nosuid`. `may_have_submounts` is set for a host
+    directory or a volume. A file has no submounts, and neither has a directory that the node unpacks for a task.
     """
 
     source: str
@@ -97,6 +98,7 @@ class BindMountSpec:
     propagation: str = "rprivate"
     recursive: str = ""
     flags: tuple[str, ...] = ()
+    may_have_submounts: bool = False
 
 
 @dataclass(frozen=True, slots=True)

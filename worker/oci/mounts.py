@@ -109,7 +109,8 @@ def _bind_mount(bind: BindMountSpec, *, supports_rro: bool = False) -> dict[str,
     # that is not listed, even `ro`.
     writable = bind.flags if "ro" in bind.flags else ("rw", *bind.flags)
     # Pass `ro` along with `rro`, because old runtimes ignore unknown options.
-    is_recursive = bind.recursive == "readonly" or (supports_rro and not bind.recursive)
+    # A file must not get `rro`, on which crun fails before 1.14.4.
+    is_recursive = bind.may_have_submounts and (bind.recursive == "readonly" or (supports_rro and not bind.recursive))
     access = writable if not bind.read_only else ("ro", "rro") if is_recursive else ("ro",)
     options = ["bind" if bind.recursive == "disabled" else "rbind", bind.propagation, *access]
     return _mount(_normalize_path(bind.target), "bind", bind.source, options)

@@ -12,6 +12,7 @@ MIN_VERSIONS: Final = MappingProxyType(
     {
         "containerd": "1.6",  # the oldest that is tested
         "runc": "1.1",  # for recursive read-only mounts
+        "crun": "1.8",  # the oldest that is tested; `tar` fails in current images under 0.17
         "haproxy": "2.6",  # for adding servers at run time, and for rules in a `defaults` section
         "restic": "0.18",
         "linux": "5.10",  # for `nosymfollow` mounts, which only backups need

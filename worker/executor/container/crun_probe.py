@@ -16,6 +16,7 @@ import structlog
 
 from swarmpy.daemon.node_file import read_node_file
 from swarmpy.errors import SwarmError
+from swarmpy.model.cluster.host_programs import MIN_VERSIONS, is_supported
 from swarmpy.model.cluster.node import CRUN, RUNC
 from swarmpy.model.spec.service_spec import ContainerSpec, TaskSpec
 from swarmpy.util.aio.processes import run_process
@@ -54,11 +55,15 @@ async def choose_default_runtime(state_dir: Path) -> None:
 
 
 async def find_problem(program: str, state_dir: Path) -> str:
-    """Run a container with the default confinement, and return what went wrong; empty if nothing did.
+    """Check crun's version, run a container with the default confinement, and return what went wrong, if anything.
 
     Raises:
         OSError: the runtime cannot be started, or does not finish.
     """
+    banner = (await run_process(program, "--version", timeout_s=TIMEOUT_S)).stdout.decode(errors="replace")
+    version = re.match(r"crun version ([\d.]+)", banner)
+    if version is None or not is_supported(CRUN, version[1]):
+        return f"its version is not {MIN_VERSIONS[CRUN]} or later"
     name = f"{containerd_namespace(state_dir)}-probe"
     spec = _build_probe_spec(f"/{name}")
     with tempfile.TemporaryDirectory(dir=state_dir / "run") as directory:
@@ -86,7 +91,8 @@ def check_status(status: str, spec: dict[str, Any]) -> str:
 
 
 def _build_probe_spec(cgroup: str) -> dict[str, Any]:
-    mounts = tuple(BindMountSpec(path, path, read_only=True) for path in filter(os.path.isdir, _HOST_DIRECTORIES))
+    directories = filter(os.path.isdir, _HOST_DIRECTORIES)
+    mounts = tuple(BindMountSpec(path, path, read_only=True, may_have_submounts=True) for path in directories)
     inputs = OciSpecInputs(
         hostname="probe",
         user=User(),

@@ -94,14 +94,18 @@ def bind_and_tmpfs_mounts(
 
 
 def with_host_flags(mount: BindMountSpec | TmpfsMountSpec) -> BindMountSpec | TmpfsMountSpec:
-    """Add the flags (ro, nosuid, nodev, noexec) of a bind source's host mount. May block on a file server."""
+    """Add the flags (ro, nosuid, nodev, noexec) of a bind source's host mount, and whether it may have submounts.
+
+    May block on a file server.
+    """
     if isinstance(mount, TmpfsMountSpec):
         return mount
     try:
         bits = os.statvfs(mount.source).f_flag
     except OSError:
         return mount  # the runtime reports the error
-    return replace(mount, flags=tuple(name for name, bit in _FLAGS.items() if bits & bit))
+    flags = tuple(name for name, bit in _FLAGS.items() if bits & bit)
+    return replace(mount, flags=flags, may_have_submounts=Path(mount.source).is_dir())
 
 
 def named_mounts(container_id: str, mounts: Iterable[Mount], image_volumes: Iterable[str]) -> tuple[Mount, ...]:

@@ -82,10 +82,19 @@ def test_restic_is_installed_only_if_its_package_is_new_enough(run, offered, is_
     assert ("restic" in run(host, "select_restic; missing_packages").split()) == is_added
 
 
-@pytest.mark.parametrize(("apt_get", "is_added"), [("true", True), ("exit 100", False)])
-def test_crun_is_installed_only_if_apt_can_download_it(run, tmp_path, apt_get, is_added):
+@pytest.mark.parametrize(
+    ("offered", "apt_get", "is_added"),
+    [
+        ("1.21-1", "true", True),
+        ("1.8.1-1", "true", True),
+        ("1.21-1", "exit 100", False),
+        ("0.17+dfsg-1.1", "true", False),
+        ("(none)", "true", False),
+    ],
+)
+def test_crun_is_installed_only_if_apt_can_download_one_that_is_new_enough(run, tmp_path, offered, apt_get, is_added):
     write_script(tmp_path / "apt-get", apt_get)
-    host = {"apt-get": None, "apt-cache": "  Candidate: 1.21-1"}
+    host = {"apt-get": None, "apt-cache": f"  Candidate: {offered}"}
     assert ("crun" in run(host, "select_crun; missing_packages").split()) == is_added
 
 

@@ -54,7 +54,13 @@ class Scenario:
                 source, target, *more = rest.split()
                 options = dict(word.partition("=")[::2] for word in more)
                 self.mounts.append(
-                    BindMountSpec(source, target, read_only="ro" in options, recursive=options.get("recursive", ""))
+                    BindMountSpec(
+                        source,
+                        target,
+                        read_only="ro" in options,
+                        recursive=options.get("recursive", ""),
+                        may_have_submounts="file" not in options,
+                    )
                 )
             case "tmpfs":
                 target, size = rest.split()

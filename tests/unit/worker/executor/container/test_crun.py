@@ -13,7 +13,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import oom_score
 from swarmpy.model.spec.service_spec import Isolation
 from swarmpy.worker.containerd.oci_runtimes import OciRuntimes, is_new_node, read_chosen_runtime
-from swarmpy.worker.executor.container.crun_probe import check_status, choose_default_runtime
+from swarmpy.worker.executor.container.crun_probe import check_status, choose_default_runtime, find_problem
 from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness
@@ -48,11 +48,22 @@ async def test_a_crun_that_runs_no_container_is_not_chosen(tmp_path: Path, scrip
     for name in ("run", "worker"):
         (tmp_path / name).mkdir()
     if script is not None:
-        (tmp_path / "crun").write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / "crun").write_text(f"#!/bin/sh\necho crun version 1.21\n{script}\n")
         (tmp_path / "crun").chmod(0o755)
     (tmp_path / NAME).write_text(f'[containers.runtimes]\ncrun = "{tmp_path}/crun"\n')
     await choose_default_runtime(tmp_path)
     assert (read_chosen_runtime(tmp_path), list((tmp_path / "run").iterdir())) == ("", [])
+
+
+@pytest.mark.parametrize(
+    ("version", "is_tried"), [("0.17", False), ("UNKNOWN", False), ("1.8.1", True), ("1.21", True)]
+)
+async def test_an_old_crun_is_not_tried(tmp_path: Path, version: str, is_tried: bool) -> None:
+    (tmp_path / "run").mkdir()
+    (tmp_path / "crun").write_text(f'#!/bin/sh\n[ "$1" = --version ] && echo crun version {version} || exit 7\n')
+    (tmp_path / "crun").chmod(0o755)
+    expected = "it exited with status 7" if is_tried else "its version is not 1.8 or later"
+    assert await find_problem(str(tmp_path / "crun"), tmp_path) == expected
 
 
 def test_a_node_that_has_used_containerd_is_not_new(tmp_path: Path) -> None:
