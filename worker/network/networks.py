@@ -319,6 +319,8 @@ class NodeNetworks:
             return Attachment("", own, resolver, node=own)
         lacks_ipv4 = await asyncio.to_thread(_has_only_ipv6)
         wiring = msgspec.structs.replace(self._plan_wiring(assignment), node_lacks_ipv4=lacks_ipv4)
+        if earlier := self._records.rows.get(assignment.id):  # COMPAT(0.11.0): 0.9.0 may have begun the preparation
+            wiring = msgspec.structs.replace(wiring, name_port=earlier.name_port)
         await self._thread.open()
         self._leaving.discard(assignment.id)
         self._records.save(wiring)

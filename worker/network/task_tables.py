@@ -61,7 +61,7 @@ class TaskVipTableManager:
     def open_task(self, wiring: TaskNetworkConfig) -> None:
         """Create a task's tables, or reuse the existing ones with their contents.
 
-        A task on no network gets no VIP table, so that its namespace avoids conntrack unless it needs it.
+        A task on no network gets no VIP table.
 
         Raises:
             SwarmError: NOT_FOUND if the task has no namespace; or the kernel rejects the change.

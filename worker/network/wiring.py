@@ -24,8 +24,8 @@ if TYPE_CHECKING:
     from swarmpy.worker.network.nft.host_rules import HostPortForward
 
 DNS_PORT: Final = 53
-ALTERNATE_DNS_PORT: Final = 34953
-"""The port of the per-task DNS server when the task itself uses port 53."""
+RESOLVER_PORT: Final = 34953
+"""The port of the per-task DNS server. Queries are redirected to it, so that the task itself can listen on port 53."""
 
 
 class NetworkLink(Model, frozen=True):
@@ -53,7 +53,8 @@ class TaskNetworkConfig(Model, frozen=True):
             connections.
         is_confined: the swarm is a drill.
         servers: the user's upstream DNS servers.
-        name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none.
+        name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none. It never changes, so it is 53
+            for most tasks that 0.9.0 started.
         local_endpoints: its DNS names on node-local networks (see `TaskNamespace`).
         nicknames: its private DNS aliases for other containers.
         shared: another container uses the namespace and may outlive the task, so links must be deleted explicitly.
@@ -151,7 +152,6 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         row = msgspec.structs.replace(attachment.row, parent=parent or attachment.row.parent, ipv6=None)
         links.append(NetworkLink(row=row, address=attachment.address, inner=f"eth{len(links)}", mac=macs[target]))
     enclosed = bool(links) and network.BRIDGE not in targets and all(link.row.internal for link in links)
-    serves_names = any(port.target == DNS_PORT for port in assignment.version.ports)
     return TaskNetworkConfig(
         task_id=assignment.id,
         links=tuple(links),
@@ -159,7 +159,7 @@ def plan_wiring(assignment: Assignment, parent_of: Callable[[str], str] = no_mac
         enclosed=enclosed or assignment.is_confined,
         is_confined=assignment.is_confined,
         servers=assignment.version.task.container.dns,
-        name_port=ALTERNATE_DNS_PORT if serves_names else DNS_PORT,
+        name_port=RESOLVER_PORT,
         local_endpoints=tuple(
             _local_endpoint(assignment, joined, given[joined.target])
             for joined in assignment.version.task.networks

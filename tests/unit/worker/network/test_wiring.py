@@ -11,7 +11,7 @@ from swarmpy.model.networking.network import NetworkRow
 from swarmpy.model.spec.service_spec import NetworkAttachment, PortSpec
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
-from swarmpy.worker.network.wiring import ALTERNATE_DNS_PORT, DNS_PORT, plan_rewiring, plan_wiring
+from swarmpy.worker.network.wiring import DNS_PORT, RESOLVER_PORT, plan_rewiring, plan_wiring
 from tests.support.dispatcher import service_version
 
 FRONT = NetworkRow(id="front", subnet="10.0.1.0/24", vni=7)
@@ -56,9 +56,14 @@ def test_task_on_only_internal_networks_has_no_outbound_access() -> None:
     assert not plan_wiring(assigned(version("back", "front"), BACK, FRONT)).enclosed
 
 
-def test_task_that_serves_dns_keeps_port_53() -> None:
-    assert plan_wiring(assigned(version("front"), FRONT)).name_port == DNS_PORT
-    assert plan_wiring(assigned(version("front", ports=(DNS_PORT,)), FRONT)).name_port == ALTERNATE_DNS_PORT
+def test_port_53_is_left_to_the_task_whether_or_not_it_is_published() -> None:
+    assert plan_wiring(assigned(version("front"), FRONT)).name_port == RESOLVER_PORT
+    assert plan_wiring(assigned(version("front", ports=(DNS_PORT,)), FRONT)).name_port == RESOLVER_PORT
+
+
+def test_running_task_keeps_the_port_of_its_dns_server() -> None:
+    wanted = plan_wiring(assigned(version("front"), FRONT))
+    assert plan_rewiring(msgspec.structs.replace(wanted, name_port=DNS_PORT), wanted).name_port == DNS_PORT
 
 
 def test_the_user_s_name_servers_are_kept() -> None:
