@@ -159,6 +159,7 @@ async def test_a_container_sees_the_same_under_both(
 
 
 @ONCE
+@pytest.mark.needs("tini")
 async def test_read_only_files_and_init_need_no_fallback_to_runc(worker: RigWorker, tmp_path: Path) -> None:
     (tmp_path / "file").write_text("text")
     file = Mount(type=MountType.BIND, source=str(tmp_path / "file"), target="/file", read_only=True)
