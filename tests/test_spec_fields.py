@@ -5,6 +5,7 @@ The examples below set all fields between them. A new field fails these tests un
 
 from __future__ import annotations
 
+import enum
 import json
 import shlex
 from pathlib import Path
@@ -21,7 +22,7 @@ from swarmpy.compose.files.tree import parse
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.service import spec_document
 from swarmpy.docker_json.service_request import parse_service_request
-from swarmpy.model.spec.fields import FIELDS, UNCLASSIFIED, fields_by_path, paths_in_use
+from swarmpy.model.spec.fields import FIELDS, UNCLASSIFIED, Codec, fields_by_path, paths_in_use
 
 ROLLOUT_FLAGS = "parallelism=2 delay=1s failure-action=continue monitor=9s max-failure-ratio=0.5 order=start-first"
 COMMAND_LINES = (
@@ -167,6 +168,25 @@ def test_every_field_has_one_row():
     assert not missing, "add a row for each of these fields to FIELDS in swarmpy/model/spec/fields.py"
     for struct, rows in FIELDS.items():
         assert sorted(row.name for row in rows) == sorted(struct.__struct_fields__)
+
+
+def test_each_codec_suits_the_type_of_its_field():
+    types = {
+        Codec.TEXT: (str,),
+        Codec.BOOL: (bool,),
+        **dict.fromkeys((Codec.COUNT, Codec.BYTES, Codec.CPUS), (int,)),
+        **dict.fromkeys((Codec.RATIO, Codec.DURATION), (float, float | None)),
+        Codec.LIST: (tuple[str, ...],),
+        Codec.MAP: (dict[str, str],),
+    }
+    for struct, rows in FIELDS.items():
+        declared = {field.name: field.type for field in msgspec.structs.fields(struct)}
+        for row in filter(lambda row: row.codec, rows):
+            if row.codec is Codec.CHOICE:
+                assert issubclass(declared[row.name], enum.IntEnum), row
+            else:
+                assert declared[row.name] in types[row.codec], row
+            assert (row.codec is Codec.DURATION) == row.name.endswith("_s"), row
 
 
 def test_every_field_is_part_of_a_version_or_a_live_setting():

@@ -39,18 +39,10 @@ from swarmpy.compose.order import StackService
 from swarmpy.compose.pull_policy import PullPolicy
 from swarmpy.compose.references import reject_volumes_from, with_link_aliases
 from swarmpy.compose.schema import check_schema, is_bare_service
-from swarmpy.compose.service.container import (
-    StackConversionContext,
-    child_mapping,
-    container_spec,
-    parse_log_driver,
-)
-from swarmpy.compose.service.extensions import (
-    parse_autoscaling,
-    parse_backup,
-    parse_rollout_policy,
-)
+from swarmpy.compose.service.container import StackConversionContext, child_mapping, container_spec, parse_log_driver
+from swarmpy.compose.service.extensions import parse_autoscaling, parse_backup, parse_rollout_policy
 from swarmpy.compose.service.mode import force_stop_first, omitted_settings, parse_service_mode
+from swarmpy.compose.service.plain_fields import with_plain_keys
 from swarmpy.compose.service.ports import check_port_conflicts, parse_ports
 from swarmpy.compose.service.routes import check_route_conflicts, parse_routes
 from swarmpy.compose.service.shorthands import RESTART_CONDITIONS, expand_shorthands
@@ -72,15 +64,7 @@ from swarmpy.model.spec.service_spec import (
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.states import (
-    EndpointMode,
-    FailureAction,
-    PlacementStrategy,
-    RestartCondition,
-    Runtime,
-    UpdateOrder,
-    VolumeAffinity,
-)
+from swarmpy.model.states import EndpointMode, FailureAction, Runtime
 from swarmpy.model.validate import validate_service
 from swarmpy.util.units import format_duration
 
@@ -325,9 +309,8 @@ def _convert_service(
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),
         omitted=omitted_settings(keys),
-        at_most_one=bool(diagnostics.read(extension, "at_most_one", f"{path}.x-swarmpy", values.boolean)),
-        kill_unhealthy=bool(diagnostics.read(extension, "kill_unhealthy", f"{path}.x-swarmpy", values.boolean)),
     )
+    spec = with_plain_keys(spec, keys, path, diagnostics)
     spec = force_stop_first(spec, deploy, f"{path}.deploy", diagnostics)
     _check_spec(spec, node, path, source_keys, diagnostics)
     before = diagnostics.read(keys, "depends_on", path, values.depends_on) or {}
@@ -422,18 +405,15 @@ def _convert_task(
 def _parse_placement(
     keys: dict[str, YamlNode], path: str, context: StackConversionContext, diagnostics: StackDiagnostics
 ) -> Placement:
-    deploy, extension = child_mapping(keys, "deploy"), child_mapping(keys, "x-swarmpy")
+    deploy = child_mapping(keys, "deploy")
     placement = child_mapping(deploy, "placement")
-    return replace_fields(
+    return with_plain_keys(
         Placement(),
+        keys,
+        path,
+        diagnostics,
         constraints=diagnostics.read(
             placement, "constraints", f"{path}.deploy.placement", partial(_parse_constraints, context=context)
-        ),
-        strategy=diagnostics.read(
-            extension, "placement_strategy", f"{path}.x-swarmpy", values.choice(PlacementStrategy)
-        ),
-        volume_affinity=diagnostics.read(
-            extension, "volume_affinity", f"{path}.x-swarmpy", values.choice(VolumeAffinity)
         ),
         preferences=_parse_preferences(placement, f"{path}.deploy.placement", diagnostics),
         max_replicas=_parse_max_replicas(deploy, f"{path}.deploy", diagnostics),
@@ -462,13 +442,9 @@ def _parse_reservations(resources: Keys, limits: Resources, path: str, diagnosti
 
 
 def _parse_resources(keys: Keys, path: str, diagnostics: StackDiagnostics) -> Resources:
-    return replace_fields(
-        Resources(),
-        nano_cpus=diagnostics.read(keys, "cpus", path, values.nano_cpus),
-        memory_bytes=diagnostics.read(keys, "memory", path, values.memory_bytes),
-        pids=diagnostics.read(keys, "pids", path, values.pids),
-        generic=diagnostics.read(keys, "generic_resources", path, values.generic_resources),
-    )
+    pids = diagnostics.read(keys, "pids", path, values.pids)
+    generic = diagnostics.read(keys, "generic_resources", path, values.generic_resources)
+    return with_plain_keys(Resources(), keys, path, diagnostics, pids=pids, generic=generic)
 
 
 def _parse_restart_policy(keys: Keys, path: str, diagnostics: StackDiagnostics) -> RestartPolicy:
@@ -481,13 +457,7 @@ def _parse_restart_policy(keys: Keys, path: str, diagnostics: StackDiagnostics) 
             f"is treated as {equivalent}: {given} is a value of the service's restart key",
         )
         keys = {**keys, "condition": YamlNode(equivalent, keys["condition"].location)}
-    return replace_fields(
-        RestartPolicy(),
-        condition=diagnostics.read(keys, "condition", path, values.choice(RestartCondition)),
-        delay_s=diagnostics.read(keys, "delay", path, values.duration_s),
-        max_attempts=diagnostics.read(keys, "max_attempts", path, values.integer()),
-        window_s=diagnostics.read(keys, "window", path, values.duration_s),
-    )
+    return with_plain_keys(RestartPolicy(), keys, path, diagnostics)
 
 
 def _parse_update_config(keys: Keys, path: str, diagnostics: StackDiagnostics) -> UpdateConfig:
@@ -497,15 +467,8 @@ def _parse_update_config(keys: Keys, path: str, diagnostics: StackDiagnostics) -
         diagnostics.warn(
             keys["failure_action"], f"{path}.failure_action", "is treated as pause: a rollback cannot be rolled back"
         )
-    return replace_fields(
-        UpdateConfig(),
-        parallelism=diagnostics.read(keys, "parallelism", path, values.integer()),
-        delay_s=diagnostics.read(keys, "delay", path, values.duration_s),
-        failure_action=action,
-        monitor_s=_parse_monitor_s(keys, path, diagnostics),
-        max_failure_ratio=diagnostics.read(keys, "max_failure_ratio", path, values.ratio),
-        order=diagnostics.read(keys, "order", path, values.choice(UpdateOrder)),
-    )
+    monitor_s = _parse_monitor_s(keys, path, diagnostics)
+    return with_plain_keys(UpdateConfig(), keys, path, diagnostics, failure_action=action, monitor_s=monitor_s)
 
 
 def _parse_monitor_s(keys: Keys, path: str, diagnostics: StackDiagnostics) -> float | None:

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import enum
 import re
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from swarmpy.errors import invalid
+from swarmpy.model.states import enum_name
 
+E = TypeVar("E", bound=enum.IntEnum)
 _NANO: Final = 1_000_000_000
 _INTEGER: Final = re.compile(r"-?[0-9]{1,20}")
 _MAX_NUMBER: Final = 2**64
@@ -83,6 +86,14 @@ class JsonObject:
         if not isinstance(value, bool):
             raise self._type_error(name, "true or false")
         return value
+
+    def get_choice(self, name: str, default: E) -> E:
+        """Return a member of the enum of `default`, ignoring case."""
+        text = self.get_str(name).casefold().replace("_", "-")
+        known = {enum_name(member): member for member in type(default)}
+        if text and text not in known:
+            raise invalid(f"{name}: {text!r} is not one of {', '.join(known)}")
+        return known[text] if text else default
 
     def get_strings(self, name: str) -> tuple[str, ...]:
         """Return a list of strings. A single string counts as a list of one."""

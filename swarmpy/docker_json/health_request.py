@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.docker_json.fields import JsonObject
+from swarmpy.docker_json.plain_fields import with_plain_json
 from swarmpy.errors import invalid
 from swarmpy.model.spec.service_spec import HEALTHCHECK_TYPES, Healthcheck
 
@@ -18,14 +19,7 @@ def parse_healthcheck(check: JsonObject) -> Healthcheck | None:
     for name in ("Interval", "Timeout", "StartPeriod", "StartInterval"):
         if check.has(name) and check.get_seconds(name) != 0 and check.get_seconds(name) < _MIN_DURATION_S:
             raise invalid(f"{name} in Healthcheck cannot be less than 1ms")
-    return Healthcheck(
-        test=_normalize_test(check.get_strings("Test")),
-        interval_s=check.get_seconds("Interval"),
-        timeout_s=check.get_seconds("Timeout"),
-        retries=check.get_int("Retries"),
-        start_period_s=check.get_seconds("StartPeriod"),
-        start_interval_s=check.get_seconds("StartInterval"),
-    )
+    return with_plain_json(Healthcheck(test=_normalize_test(check.get_strings("Test"))), check)
 
 
 def health_warnings(check: JsonObject) -> list[str]:

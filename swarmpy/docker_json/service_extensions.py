@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import Document, to_nanoseconds
+from swarmpy.docker_json.plain_fields import with_plain_json
 from swarmpy.docker_json.timestamps import format_timestamp
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.networking.route_options import DEFAULT_REDIRECT_STATUS, ForwardAuthSpec, RateLimitSpec, RedirectSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
-from swarmpy.model.spec.rollout import DEFAULT_HOOK_TIMEOUT_S, DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
+from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.rollout_progress import promotion_time, rollout_stage, stable_version
@@ -48,17 +49,7 @@ def _rollout_document(policy: RolloutPolicy) -> Document:
 
 def parse_rollout_document(fields: JsonObject) -> RolloutPolicy:
     hook = fields.get_object("BeforeUpdate")
-    timeout_s = hook.get_seconds("Timeout", DEFAULT_HOOK_TIMEOUT_S)
-    return RolloutPolicy(
-        deadline_s=fields.get_seconds("Deadline"),
-        canary_tasks=fields.get_int("CanaryTasks"),
-        canary_ratio=fields.get_float("CanaryRatio"),
-        canary_weight=fields.get_float("CanaryWeight"),
-        promote_after_s=fields.get_seconds("PromoteAfter"),
-        max_error_ratio=fields.get_float("MaxErrorRatio"),
-        max_latency_s=fields.get_seconds("MaxLatency"),
-        before_update=UpdateHook(command=hook.get_strings("Command"), timeout_s=timeout_s) if hook else None,
-    )
+    return with_plain_json(RolloutPolicy(before_update=with_plain_json(UpdateHook(), hook) if hook else None), fields)
 
 
 def _autoscaling_document(policy: AutoscalingPolicy) -> Document:
@@ -79,16 +70,7 @@ def parse_autoscaling_document(fields: JsonObject) -> AutoscalingPolicy | None:
     """Parse `Autoscaling`. An empty object turns autoscaling off."""
     if not fields:
         return None
-    defaults = AutoscalingPolicy()
-    return AutoscalingPolicy(
-        min_replicas=fields.get_int("MinReplicas", defaults.min_replicas),
-        max_replicas=fields.get_int("MaxReplicas", defaults.max_replicas),
-        cpu_ratio=fields.get_float("CPURatio"),
-        requests_per_s=fields.get_float("RequestsPerSecond"),
-        connections=fields.get_int("Connections"),
-        idle_after_s=fields.get_seconds("IdleAfter"),
-        scale_down_after_s=fields.get_seconds("ScaleDownAfter", defaults.scale_down_after_s),
-    )
+    return with_plain_json(AutoscalingPolicy(requests_per_s=fields.get_float("RequestsPerSecond")), fields)
 
 
 def _backup_document(policy: BackupPolicy) -> Document:
@@ -111,18 +93,7 @@ def parse_backup_document(fields: JsonObject) -> BackupPolicy | None:
     """Parse `Backup`. An empty object turns backups off."""
     if not fields:
         return None
-    defaults = BackupPolicy()
-    return BackupPolicy(
-        schedule=fields.get_str("Schedule", defaults.schedule),
-        keep_s=fields.get_seconds("Keep", defaults.keep_s),
-        mode=parse_mode(fields.get_str("Mode", defaults.mode)),
-        target=fields.get_str("Target"),
-        dump_command=fields.get_strings("Dump"),
-        restore_command=fields.get_strings("Restore"),
-        max_pause_s=fields.get_seconds("MaxPause", defaults.max_pause_s),
-        exclude=fields.get_strings("Exclude"),
-        include=fields.get_strings("Include"),
-    )
+    return with_plain_json(BackupPolicy(mode=parse_mode(fields.get_str("Mode", BackupPolicy().mode))), fields)
 
 
 def route_document(route: RouteSpec) -> Document:
@@ -155,26 +126,15 @@ def route_document(route: RouteSpec) -> Document:
 
 def parse_route_document(row: JsonObject) -> RouteSpec:
     limit, auth = row.get_object("RateLimit"), row.get_object("ForwardAuth")
-    return RouteSpec(
+    route = RouteSpec(
         host=normalize_host(row.get_str("Host")),
         path=normalize_path(row.get_str("Path")),
         port=row.get_int("Port"),
         **parse_tls(row.get_str("TLS") or "acme"),
-        strip_prefix=row.get_bool("StripPrefix"),
         redirect_from=tuple(map(normalize_host, row.get_strings("RedirectFrom"))),
         allow=tuple(map(normalize_network, row.get_strings("Allow"))),
-        basic_auth=row.get_str("BasicAuth"),
-        hsts_s=row.get_seconds("HSTS"),
-        timeout_s=row.get_seconds("Timeout"),
-        maintenance=row.get_bool("Maintenance"),
-        sticky=row.get_bool("Sticky"),
         **parse_scheme(row.get_str("Scheme") or "http"),
         http2=not row.get_bool("DisableHTTP2"),
-        prefers_http2=row.get_bool("PreferHTTP2"),
-        keep_redirects=row.get_bool("KeepRedirects"),
-        request_headers=row.get_strings("RequestHeaders"),
-        response_headers=row.get_strings("ResponseHeaders"),
-        compress=row.get_bool("Compress"),
         redirects=tuple(
             RedirectSpec(
                 item.get_str("Source"), item.get_str("Target"), item.get_int("Status", DEFAULT_REDIRECT_STATUS)
@@ -182,15 +142,13 @@ def parse_route_document(row: JsonObject) -> RouteSpec:
             for item in row.get_objects("Redirects")
         ),
         rate_limit=RateLimitSpec(limit.get_int("Requests"), round(limit.get_seconds("Period", 1))) if limit else None,
-        error_page=row.get_str("ErrorPage"),
-        maintenance_page=row.get_str("MaintenancePage"),
         forward_auth=(
             ForwardAuthSpec(auth.get_str("Service"), auth.get_int("Port"), auth.get_str("Path") or "/")
             if auth
             else None
         ),
-        auth_headers=row.get_strings("AuthHeaders"),
     )
+    return with_plain_json(route, row)
 
 
 def rollout_status_document(service: Service) -> Document | None:

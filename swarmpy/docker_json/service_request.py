@@ -5,9 +5,8 @@ Documents from `service` round-trip without loss, including the fields that Dock
 
 from __future__ import annotations
 
-import enum
 from collections.abc import Mapping
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -16,6 +15,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE
 from swarmpy.docker_json.health_request import health_warnings, parse_healthcheck
 from swarmpy.docker_json.mount_request import parse_mount_entry
+from swarmpy.docker_json.plain_fields import with_plain_json
 from swarmpy.docker_json.privileges import ignored_privileges, with_privileges
 from swarmpy.docker_json.service_extensions import (
     parse_autoscaling_document,
@@ -41,23 +41,11 @@ from swarmpy.model.spec.service_spec import (
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.states import (
-    ConcurrencyPolicy,
-    EndpointMode,
-    FailureAction,
-    ModeKind,
-    PlacementStrategy,
-    RestartCondition,
-    Runtime,
-    UpdateOrder,
-    VolumeAffinity,
-    enum_name,
-)
+from swarmpy.model.states import EndpointMode, ModeKind, Runtime
 from swarmpy.model.validate.ports import MAX_PORTS
 from swarmpy.parsing.ports import build_port_specs, deduplicate_ports
 from swarmpy.util.units import human_bytes
 
-E = TypeVar("E", bound=enum.IntEnum)
 _ARCHITECTURES: Final = {"amd64": "x86_64", "aarch64": "arm64"}
 _MAX_ADDRESS_CHARACTERS: Final = 256
 _PROXY_PROTOCOLS: Final[Mapping[int, str]] = {0: "off", 1: "v1", 2: "v2"}
@@ -78,9 +66,8 @@ def adjustment_warnings(body: JsonObject) -> list[str]:
 
 
 def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
-    return ServiceSpec(
+    spec = ServiceSpec(
         name=body.get_str("Name"),
-        labels=body.get_string_map("Labels"),
         task=_parse_task(body.get_object("TaskTemplate"), body.get_objects("Networks")),
         mode=_parse_mode(body.get_object("Mode")),
         update=_parse_update_config(body, "UpdateConfig"),
@@ -90,9 +77,8 @@ def _parse_unadjusted(body: JsonObject) -> ServiceSpec:
         release=parse_rollout_document(body.get_object("Release")),
         autoscaling=parse_autoscaling_document(body.get_object("Autoscaling")),
         backup=parse_backup_document(body.get_object("Backup")),
-        at_most_one=body.get_bool("AtMostOne"),
-        kill_unhealthy=body.get_bool("KillUnhealthy"),
     )
+    return with_plain_json(spec, body)
 
 
 def service_warnings(body: JsonObject) -> list[str]:
@@ -125,19 +111,14 @@ def _parse_task(template: JsonObject, networks: tuple[JsonObject, ...]) -> TaskS
     """Parse `TaskTemplate`. `networks` is the top-level `Networks` field that older clients use."""
     resources, driver = template.get_object("Resources"), template.get_object("LogDriver")
     return TaskSpec(
-        runtime=_parse_enum(template, "Runtime", Runtime, Runtime.CONTAINER),
+        runtime=template.get_choice("Runtime", Runtime.CONTAINER),
         container=_parse_container(template.get_object("ContainerSpec")),
         limits=_parse_resources(resources.get_object("Limits")),
         reservations=_parse_reservations(resources),
-        restart=_parse_restart_policy(template.get_object("RestartPolicy")),
+        restart=with_plain_json(RestartPolicy(), template.get_object("RestartPolicy")),
         placement=_parse_placement(template.get_object("Placement")),
         networks=tuple(
-            NetworkAttachment(
-                target=row.get_str("Target"),
-                aliases=row.get_strings("Aliases"),
-                driver_options=row.get_string_map("DriverOpts"),
-            )
-            for row in template.get_objects("Networks") or networks
+            with_plain_json(NetworkAttachment(""), row) for row in template.get_objects("Networks") or networks
         ),
         log_driver=parse_log_driver(driver.get_str("Name"), driver.get_string_map("Options")),
         force_update=template.get_int("ForceUpdate"),
@@ -145,42 +126,19 @@ def _parse_task(template: JsonObject, networks: tuple[JsonObject, ...]) -> TaskS
 
 
 def _parse_container(spec: JsonObject) -> ContainerSpec:
-    dns = spec.get_object("DNSConfig")
     isolation = JsonObject({}) if isinstance(spec.raw("Isolation"), str) else spec.get_object("Isolation")
-    defaults = ContainerSpec()
-    return ContainerSpec(
-        image=spec.get_str("Image"),
-        command=spec.get_strings("Command"),
-        args=spec.get_strings("Args"),
-        env=spec.get_strings("Env"),
-        workdir=spec.get_str("Dir"),
-        user=spec.get_str("User"),
-        groups=spec.get_strings("Groups"),
-        hostname=spec.get_str("Hostname"),
-        labels=spec.get_string_map("Labels"),
-        tty=spec.get_bool("TTY"),
-        open_stdin=spec.get_bool("OpenStdin"),
-        init=spec.get_bool("Init"),
-        read_only=spec.get_bool("ReadOnly"),
-        stop_signal=spec.get_str("StopSignal"),
-        stop_grace_period_s=spec.get_seconds("StopGracePeriod", defaults.stop_grace_period_s),
-        drain_timeout_s=spec.get_seconds("DrainTimeout", defaults.drain_timeout_s),
+    container = ContainerSpec(
         healthcheck=parse_healthcheck(spec.get_object("Healthcheck")),
         readiness=parse_healthcheck(spec.get_object("Readiness")),
         hosts=tuple(entry for line in spec.get_strings("Hosts") for entry in _parse_hosts_line(line)),
-        dns=dns.get_strings("Nameservers"),
-        dns_search=dns.get_strings("Search"),
-        dns_options=dns.get_strings("Options"),
         mounts=tuple(map(parse_mount_entry, spec.get_objects("Mounts"))),
         secrets=tuple(_parse_file_reference(row, "Secret") for row in spec.get_objects("Secrets")),
         configs=tuple(_parse_file_reference(row, "Config") for row in spec.get_objects("Configs")),
-        cap_add=spec.get_strings("CapabilityAdd"),
-        cap_drop=spec.get_strings("CapabilityDrop"),
-        sysctls=spec.get_string_map("Sysctls"),
         ulimits=parse_ulimits(spec),
         oom_score_adj=spec.get_int("OomScoreAdj"),
         isolation=with_privileges(parse_isolation(isolation), spec),
     )
+    return with_plain_json(container, spec)
 
 
 def _parse_file_reference(row: JsonObject, kind: str) -> FileReference:
@@ -208,12 +166,8 @@ def _parse_hosts_line(line: str) -> list[str]:
 
 
 def _parse_resources(fields: JsonObject) -> Resources:
-    return Resources(
-        nano_cpus=fields.get_int("NanoCPUs"),
-        memory_bytes=fields.get_int("MemoryBytes"),
-        pids=max(0, fields.get_int("Pids")),
-        generic=_parse_generic_resources(fields),
-    )
+    resources = Resources(pids=max(0, fields.get_int("Pids")), generic=_parse_generic_resources(fields))
+    return with_plain_json(resources, fields)
 
 
 def _parse_reservations(resources: JsonObject) -> Resources:
@@ -264,24 +218,12 @@ def _parse_generic_resources(fields: JsonObject) -> dict[str, int]:
     return found
 
 
-def _parse_restart_policy(policy: JsonObject) -> RestartPolicy:
-    return RestartPolicy(
-        condition=_parse_enum(policy, "Condition", RestartCondition, RestartCondition.ANY),
-        delay_s=policy.get_seconds("Delay") if policy.has("Delay") else None,
-        max_attempts=policy.get_int("MaxAttempts"),
-        window_s=policy.get_seconds("Window"),
-    )
-
-
 def _parse_placement(fields: JsonObject) -> Placement:
-    return Placement(
-        constraints=fields.get_strings("Constraints"),
+    placement = Placement(
         preferences=tuple(filter(None, map(normalize_preference, _parse_preferences(fields)))),
-        max_replicas=fields.get_int("MaxReplicas"),
         platforms=tuple(map(_parse_platform, fields.get_objects("Platforms"))),
-        strategy=_parse_enum(fields, "Strategy", PlacementStrategy, PlacementStrategy.SPREAD),
-        volume_affinity=_parse_enum(fields, "VolumeAffinity", VolumeAffinity, VolumeAffinity.DEFAULT),
     )
+    return with_plain_json(placement, fields)
 
 
 def _parse_preferences(placement: JsonObject) -> list[str]:
@@ -332,7 +274,7 @@ def _parse_schedule(fields: JsonObject) -> Schedule | None:
     return Schedule(
         cron=cron,
         timezone=fields.get_str("Timezone"),
-        concurrency=_parse_enum(fields, "Concurrency", ConcurrencyPolicy, defaults.concurrency),
+        concurrency=fields.get_choice("Concurrency", defaults.concurrency),
         history=fields.get_int("HistoryLimit", defaults.history),
     )
 
@@ -346,15 +288,8 @@ def _parse_update_config(body: JsonObject, name: str) -> UpdateConfig:
     defaults = UpdateConfig()
     if not body.has(name):
         return defaults
-    fields = body.get_object(name)
-    return UpdateConfig(
-        parallelism=fields.get_int("Parallelism"),
-        delay_s=fields.get_seconds("Delay"),
-        failure_action=_parse_enum(fields, "FailureAction", FailureAction, defaults.failure_action),
-        monitor_s=fields.get_seconds("Monitor") or defaults.monitor_s,
-        max_failure_ratio=fields.get_float("MaxFailureRatio"),
-        order=_parse_enum(fields, "Order", UpdateOrder, defaults.order),
-    )
+    config = with_plain_json(UpdateConfig(parallelism=0), body.get_object(name))
+    return replace(config, monitor_s=config.monitor_s or defaults.monitor_s)
 
 
 def _parse_endpoint(fields: JsonObject) -> EndpointSpec:
@@ -380,21 +315,8 @@ def _parse_endpoint(fields: JsonObject) -> EndpointSpec:
                 PortSpec(p.target, transport=p.transport, app_protocol=p.app_protocol, publish=False) for p in specs
             )
         ports += specs
-    return EndpointSpec(
-        mode=_parse_enum(fields, "Mode", EndpointMode, EndpointMode.VIP), ports=deduplicate_ports(ports)
-    )
+    return EndpointSpec(mode=fields.get_choice("Mode", EndpointMode.VIP), ports=deduplicate_ports(ports))
 
 
 def _is_sctp(port: JsonObject) -> bool:
     return port.get_str("Protocol").lower() == "sctp"
-
-
-def _parse_enum(fields: JsonObject, name: str, kind: type[E], default: E) -> E:
-    """Parse a field as a member of the enum `kind`, ignoring case."""
-    text = fields.get_str(name).casefold().replace("_", "-")
-    known = {enum_name(member): member for member in kind}
-    if not text:
-        return default
-    if text not in known:
-        raise invalid(f"{name}: {text!r} is not one of {', '.join(known)}")
-    return known[text]

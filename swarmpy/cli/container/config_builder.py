@@ -195,9 +195,7 @@ def _parse_healthcheck(flags: FlagValues) -> Healthcheck | None:
         return Healthcheck(test=("NONE",))
     if not flags.any("health-cmd", *health.TIMING_NAMES):
         return None
+    from swarmpy.cli.flags.plain_fields import with_plain_flags  # most containers start without the table of fields
+
     command = flags.text("health-cmd")
-    return _replace_non_empty(
-        Healthcheck(),
-        test=("CMD-SHELL", command) if command else (),
-        **health.parse_timing(flags),
-    )
+    return with_plain_flags(Healthcheck(test=("CMD-SHELL", command) if command else ()), flags, "health")

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from swarmpy.cli.flags.flag import Flag
-
-if TYPE_CHECKING:
-    from swarmpy.cli.flags.values import FlagValues
 
 COMMAND_FLAG: Final = Flag("health-cmd", "COMMAND", "Shell command to run as the health check")
 TIMING_FLAGS: Final = (
@@ -20,14 +17,3 @@ TIMING_FLAGS: Final = (
     Flag("health-timeout", "DURATION", "Timeout for one health check (default: 30s)"),
 )
 TIMING_NAMES: Final = tuple(flag.name for flag in TIMING_FLAGS)
-
-
-def parse_timing(flags: FlagValues) -> dict[str, float | None]:
-    """Return the values of the timing flags by `Healthcheck` field; None for a flag that is not given."""
-    return {
-        "interval_s": flags.duration_s("health-interval"),
-        "timeout_s": flags.duration_s("health-timeout"),
-        "retries": flags.number("health-retries"),
-        "start_period_s": flags.duration_s("health-start-period"),
-        "start_interval_s": flags.duration_s("health-start-interval"),
-    }

@@ -9,6 +9,7 @@ import msgspec
 
 from swarmpy.cli.flags import health, isolation
 from swarmpy.cli.flags.flag import Flag
+from swarmpy.cli.flags.plain_fields import with_plain_flags
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.mode import apply_mode_flags
 from swarmpy.errors import invalid
@@ -18,22 +19,12 @@ from swarmpy.model.spec.service_spec import (
     Healthcheck,
     LogDriver,
     OmittedSettings,
-    Placement,
     PortSpec,
-    Resources,
-    RestartPolicy,
     ServiceSpec,
     TaskSpec,
     UpdateConfig,
 )
-from swarmpy.model.states import (
-    EndpointMode,
-    FailureAction,
-    PlacementStrategy,
-    RestartCondition,
-    UpdateOrder,
-    VolumeAffinity,
-)
+from swarmpy.model.states import EndpointMode, FailureAction
 from swarmpy.parsing.pairs import parse_labels
 from swarmpy.parsing.ports import parse_http_probe, parse_tcp_probe
 
@@ -146,16 +137,15 @@ def apply_scalar_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
 
     The caller must set the spec's ports first, because a probe may default to the first port.
     """
-    return replace_fields(
+    return with_plain_flags(
         spec,
+        flags,
         task=_apply_task_flags(spec.task, flags, spec.effective_endpoint.ports),
         mode=apply_mode_flags(spec.mode, flags),
         update=_apply_rollout_flags(spec.update, flags, "update"),
         rollback=_apply_rollout_flags(spec.rollback, flags, "rollback"),
         omitted=spec.omitted and _without_given(spec.omitted, flags),
         endpoint=replace_fields(spec.endpoint, mode=flags.choice("endpoint-mode", EndpointMode)),
-        at_most_one=flags.optional_bool("at-most-one"),
-        kill_unhealthy=flags.optional_bool("kill-unhealthy"),
     )
 
 
@@ -171,15 +161,10 @@ def _apply_task_flags(task: TaskSpec, flags: FlagValues, ports: tuple[PortSpec, 
     return replace_fields(
         task,
         container=_apply_container_flags(task.container, flags, ports),
-        limits=replace_fields(
-            task.limits,
-            nano_cpus=flags.nano_cpus("limit-cpu"),
-            memory_bytes=flags.memory_bytes("limit-memory"),
-            pids=flags.number("limit-pids"),
-        ),
-        reservations=_apply_reservation_flags(task.reservations, flags),
-        restart=_apply_restart_flags(task.restart, flags),
-        placement=_apply_placement_flags(task.placement, flags),
+        limits=with_plain_flags(task.limits, flags, "limit", pids=flags.number("limit-pids")),
+        reservations=with_plain_flags(task.reservations, flags, "reserve"),
+        restart=with_plain_flags(task.restart, flags),
+        placement=with_plain_flags(task.placement, flags),
         log_driver=_apply_log_flags(task.log_driver, flags),
     )
 
@@ -190,33 +175,6 @@ def _apply_log_flags(driver: LogDriver, flags: FlagValues) -> LogDriver:
     # Setting the log driver discards the previous driver's options.
     kept = {} if flags.any("log-driver") else driver.options
     return replace_fields(driver, name=flags.text("log-driver"), options={**kept, **merged})
-
-
-def _apply_reservation_flags(reservations: Resources, flags: FlagValues) -> Resources:
-    return replace_fields(
-        reservations,
-        nano_cpus=flags.nano_cpus("reserve-cpu"),
-        memory_bytes=flags.memory_bytes("reserve-memory"),
-    )
-
-
-def _apply_restart_flags(policy: RestartPolicy, flags: FlagValues) -> RestartPolicy:
-    return replace_fields(
-        policy,
-        condition=flags.choice("restart-condition", RestartCondition),
-        delay_s=flags.duration_s("restart-delay"),
-        max_attempts=flags.number("restart-max-attempts"),
-        window_s=flags.duration_s("restart-window"),
-    )
-
-
-def _apply_placement_flags(placement: Placement, flags: FlagValues) -> Placement:
-    return replace_fields(
-        placement,
-        max_replicas=flags.number("replicas-max-per-node"),
-        strategy=flags.choice("placement-strategy", PlacementStrategy),
-        volume_affinity=flags.choice("volume-affinity", VolumeAffinity),
-    )
 
 
 def _without_given(omitted: OmittedSettings, flags: FlagValues) -> OmittedSettings:
@@ -232,34 +190,18 @@ def _apply_rollout_flags(config: UpdateConfig, flags: FlagValues, kind: str) -> 
     action = flags.choice(f"{kind}-failure-action", FailureAction)
     if kind == "rollback" and action is FailureAction.ROLLBACK:
         raise usage_error('invalid argument "rollback" for "--rollback-failure-action": use one of pause, continue')
-    monitor_s = flags.duration_s(f"{kind}-monitor")
-    return replace_fields(
-        config,
-        parallelism=flags.number(f"{kind}-parallelism"),
-        delay_s=flags.duration_s(f"{kind}-delay"),
-        failure_action=action,
-        # 0 selects the default, as in Docker.
-        monitor_s=UpdateConfig().monitor_s if monitor_s == 0 else monitor_s,
-        max_failure_ratio=flags.ratio(f"{kind}-max-failure-ratio"),
-        order=flags.choice(f"{kind}-order", UpdateOrder),
-    )
+    config = with_plain_flags(config, flags, kind)
+    if flags.duration_s(f"{kind}-monitor") == 0:  # selects the default, as in Docker
+        return replace_fields(config, monitor_s=UpdateConfig().monitor_s)
+    return config
 
 
 def _apply_container_flags(container: ContainerSpec, flags: FlagValues, ports: tuple[PortSpec, ...]) -> ContainerSpec:
-    return replace_fields(
+    return with_plain_flags(
         container,
-        image=flags.text("image"),
+        flags,
         command=flags.parse("entrypoint", split_command),
         args=flags.parse("args", split_command),
-        workdir=flags.text("workdir"),
-        user=flags.text("user"),
-        hostname=flags.text("hostname"),
-        init=flags.optional_bool("init"),
-        read_only=flags.optional_bool("read-only"),
-        tty=flags.optional_bool("tty"),
-        stop_signal=flags.text("stop-signal"),
-        stop_grace_period_s=flags.duration_s("stop-grace-period"),
-        drain_timeout_s=flags.duration_s("drain-timeout"),
         oom_score_adj=flags.number("oom-score-adj", lowest=-1000, highest=1000),
         healthcheck=_apply_health_flags(container.healthcheck, flags, ports),
         readiness=_apply_readiness_flags(container.readiness, flags, ports),
@@ -276,13 +218,9 @@ def _apply_health_flags(
         return Healthcheck(test=("NONE",))
     if not flags.any(*health.TIMING_NAMES, *probes):
         return None
-    return replace_fields(
-        Healthcheck() if current is None or current.test == ("NONE",) else current,
-        test=()
-        if flags.text("health-cmd") == ""
-        else _parse_probe(flags, "health", ports),  # empty: use the image's check
-        **health.parse_timing(flags),
-    )
+    base = Healthcheck() if current is None or current.test == ("NONE",) else current
+    test = () if flags.text("health-cmd") == "" else _parse_probe(flags, "health", ports)  # empty: the image's check
+    return with_plain_flags(base, flags, "health", test=test)
 
 
 def _apply_readiness_flags(
@@ -294,7 +232,7 @@ def _apply_readiness_flags(
     base = current or Healthcheck(interval_s=READY_INTERVAL_S)
     if test is None and not base.test:
         raise usage_error("--ready-interval requires --ready-cmd, --ready-http or --ready-tcp")
-    return replace_fields(base, test=test, interval_s=flags.duration_s("ready-interval"))
+    return with_plain_flags(base, flags, "ready", test=test)
 
 
 def _parse_probe(flags: FlagValues, kind: str, ports: tuple[PortSpec, ...]) -> tuple[str, ...] | None:

@@ -17,6 +17,7 @@ from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.key_paths import node_at
 from swarmpy.compose.networks import StackNetwork
 from swarmpy.compose.service.isolation import parse_init, parse_isolation, parse_sysctls
+from swarmpy.compose.service.plain_fields import with_plain_keys
 from swarmpy.compose.service.secret_variables import with_secret_variables
 from swarmpy.compose.service.volumes import StackVolumes, parse_mounts
 from swarmpy.compose.unquoted_scalars import docker_scalar_text
@@ -72,27 +73,23 @@ def container_spec(
     if "image" in keys and "entrypoint" in keys and keys["entrypoint"].value in ("", []):
         message = "is empty, which clears the image's entrypoint; Docker keeps it"
         diagnostics.warn_swarm_users(keys["entrypoint"], f"{path}.entrypoint", message)
-    container = replace_fields(
+    container = with_plain_keys(
         ContainerSpec(env=_parse_environment(keys, path, context, diagnostics)),
+        keys,
+        path,
+        diagnostics,
         image=diagnostics.read(keys, "image", path, values.image),
         command=diagnostics.read(keys, "entrypoint", path, values.entrypoint),
         args=diagnostics.read(keys, "command", path, values.command),
-        workdir=diagnostics.read(keys, "working_dir", path, values.text),
         user=diagnostics.read(keys, "user", path, values.user),
         groups=diagnostics.read(keys, "group_add", path, values.strings),
         labels=_parse_labels(keys, path, context, diagnostics),
-        stop_signal=diagnostics.read(keys, "stop_signal", path, values.text),
-        stop_grace_period_s=diagnostics.read(keys, "stop_grace_period", path, values.duration_s),
-        drain_timeout_s=diagnostics.read(extension, "drain_timeout", f"{path}.x-swarmpy", values.duration_s),
         healthcheck=_parse_probe(keys, "healthcheck", path, Healthcheck(), diagnostics),
         readiness=_parse_probe(
             extension, "readiness", f"{path}.x-swarmpy", Healthcheck(interval_s=READY_INTERVAL_S), diagnostics
         ),
         hostname=_parse_hostname(keys, path, diagnostics),
         init=parse_init(keys, path, diagnostics),
-        read_only=diagnostics.read(keys, "read_only", path, values.boolean),
-        tty=diagnostics.read(keys, "tty", path, values.boolean),
-        open_stdin=diagnostics.read(keys, "stdin_open", path, values.boolean),
         hosts=_parse_extra_hosts(keys, path, diagnostics),
         dns=_parse_dns_servers(keys, path, diagnostics),
         dns_options=diagnostics.read(keys, "dns_opt", path, values.one_or_more),
@@ -210,13 +207,7 @@ def _parse_probe(
         return None
     keys = parent[key].mapping
     path = f"{path}.{key}"
-    timing = {
-        "interval_s": diagnostics.read(keys, "interval", path, values.duration_s),
-        "timeout_s": diagnostics.read(keys, "timeout", path, values.duration_s),
-        "retries": diagnostics.read(keys, "retries", path, values.integer()),
-        "start_period_s": diagnostics.read(keys, "start_period", path, values.duration_s),
-        "start_interval_s": diagnostics.read(keys, "start_interval", path, values.duration_s),
-    }
+    check = with_plain_keys(default, keys, path, diagnostics)
     if diagnostics.read(keys, "disable", path, values.boolean):
         return Healthcheck(test=("NONE",))
     test = keys.get("test")
@@ -232,9 +223,7 @@ def _parse_probe(
     if test is not None and test.value == "":
         diagnostics.warn(test, f"{path}.test", "is empty, so the health check is disabled")
         return Healthcheck(test=("NONE",))
-    return replace_fields(
-        default, test=None if test is None else diagnostics.read(keys, "test", path, _parse_test), **timing
-    )
+    return replace_fields(check, test=None if test is None else diagnostics.read(keys, "test", path, _parse_test))
 
 
 def _parse_test(node: YamlNode) -> tuple[str, ...]:

@@ -10,6 +10,7 @@ from swarmpy.compose import values
 from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.service.container import child_mapping
+from swarmpy.compose.service.plain_fields import with_plain_keys
 from swarmpy.errors import invalid
 from swarmpy.model.base import replace_fields
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
@@ -31,16 +32,10 @@ def parse_rollout_policy(
     update = child_mapping(child_mapping(keys, "x-swarmpy"), "update")
     fields: RolloutFields = {}
     for name, parse in ROLLOUT_SETTINGS.items():
-        fields |= (
-            diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_rollout_setting, parse)) or {}
-        )
+        fields |= diagnostics.read(update, name, f"{path}.x-swarmpy.update", partial(_parse_setting, parse)) or {}
     if diagnostics.has_error_at(f"{path}.x-swarmpy.update"):
         fields = {}  # otherwise settings that depend on the invalid one would cause further errors
     return RolloutPolicy(**fields, before_update=_parse_hook(keys, path, source_keys, diagnostics))
-
-
-def _parse_rollout_setting(parse: Callable[[str], RolloutFields], node: YamlNode) -> RolloutFields:
-    return parse(values.text(node))
 
 
 def _parse_hook(
@@ -59,11 +54,9 @@ def _parse_hook(
     if step:
         diagnostics.error(keys["pre_start"], f"{path}.pre_start", f"repeats {key}: remove one")
     source_keys["release.before_update.timeout_s"] = f"{key}.timeout"
-    return replace_fields(
-        UpdateHook(),
-        command=diagnostics.read(own or other, "command", f"{path}.{key}", values.command),
-        timeout_s=diagnostics.read(own or other, "timeout", f"{path}.{key}", values.duration_s),
-    )
+    given, path = own or other, f"{path}.{key}"
+    command = diagnostics.read(given, "command", path, values.command)
+    return with_plain_keys(UpdateHook(), given, path, diagnostics, command=command)
 
 
 def _only_step(node: YamlNode) -> dict[str, YamlNode] | None:

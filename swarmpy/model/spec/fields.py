@@ -1,13 +1,14 @@
 """The table of service spec fields: the names of each field, who may set and see it, and when it may be stored.
 
-    Field("env", "--env", "environment", "Env", FREE, ENVIRONMENT)
+    Field("workdir", "--workdir", "working_dir", "Dir", FREE, PUBLIC, codec=TEXT)
 
-This row says that `ContainerSpec.env` is set by the flag `--env` and the stack file key `environment`, and is `Env` in
-Docker's JSON. A deployer may give it any value, and viewers see only the names of the variables.
+This row says that `ContainerSpec.workdir` is set by the flag `--workdir` and the stack file key `working_dir`, and is
+`Dir` in Docker's JSON. All three hold plain text. A deployer may give it any value, and viewers see it.
 
 Error messages, the stack file schema, `inspect`, the allow-list, redaction, feature levels and rollbacks read this
-table. The parsers are written by hand, and `tests/test_spec_fields.py` checks that they agree with it. A field without
-a row is refused for deployers and hidden from everyone who gets redacted specs.
+table. So do the parsers, for the rows with a codec. The other fields are parsed by hand, and
+`tests/test_spec_fields.py` checks that those parsers agree with the table. A field without a row is refused for
+deployers and hidden from everyone who gets redacted specs.
 """
 
 # ruff: noqa: E501 - a row stays on one line, so that a search for any of its names shows all of it
@@ -69,9 +70,32 @@ class Undo(enum.Enum):
     """The field takes effect at once. A rollback restores it only if it was changed together with the task template."""
 
 
+class Codec(enum.Enum):
+    """The syntax of a plain value. Each of flags, stack files and Docker's JSON has a `plain_fields.py` that parses it.
+
+    Some values are plain only in JSON: lists, maps, and the fields of network attachments, routes and the policies for
+    rollouts, autoscaling and backups. Their flags and keys have parsers of their own.
+    """
+
+    TEXT = enum.auto()
+    BOOL = enum.auto()
+    COUNT = enum.auto()
+    """An integer that is 0 or more."""
+    RATIO = enum.auto()
+    DURATION = enum.auto()
+    """Seconds in the spec, text such as `1m30s` for users, and nanoseconds in JSON."""
+    BYTES = enum.auto()
+    CPUS = enum.auto()
+    CHOICE = enum.auto()
+    """The name of a member of the field's enum."""
+    LIST = enum.auto()
+    MAP = enum.auto()
+
+
 FREE, CHECKED, REFUSED = Deployer
 PUBLIC, PRIVATE, SECRET, PROGRAM, PROBE, ENVIRONMENT, UNCLASSIFIED = Sensitivity
 VERSION, LIVE = Undo
+TEXT, BOOL, COUNT, RATIO, DURATION, BYTES, CPUS, CHOICE, LIST, MAP = Codec
 
 
 class Field(NamedTuple):
@@ -86,6 +110,7 @@ class Field(NamedTuple):
         undo: also applies to the fields below this one, which leave it out.
         level: for a field that the last release lacks, the feature level that any value but the default needs.
         extension: Docker's clients do not know the field, so an Engine API update that omits it keeps its value.
+        codec: the syntax of a plain value, which then needs no code in the parsers.
     """
 
     name: str
@@ -97,6 +122,7 @@ class Field(NamedTuple):
     undo: Undo | None = None
     level: int = 0
     extension: bool = False
+    codec: Codec | None = None
 
 
 _MOUNT_OPTIONS: Final = "Options BindOptions TmpfsOptions VolumeOptions.NoCopy VolumeOptions.Subpath"
@@ -105,7 +131,7 @@ _MOUNT_OPTIONS: Final = "Options BindOptions TmpfsOptions VolumeOptions.NoCopy V
 FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
     spec.ServiceSpec: (
         Field("name", "--name", ".", "Name", CHECKED, PUBLIC, VERSION),
-        Field("labels", "--label", "deploy.labels", "Labels", CHECKED, PUBLIC, LIVE),
+        Field("labels", "--label", "deploy.labels", "Labels", CHECKED, PUBLIC, LIVE, codec=MAP),
         Field("mode", "--mode", "deploy.mode", "Mode", FREE, PUBLIC, LIVE),
         Field("autoscaling", "--scale-on", "x-swarmpy.autoscaling", "Autoscaling", FREE, PRIVATE, LIVE, extension=True),
         Field("update", "--update-*", "deploy.update_config", "UpdateConfig", FREE, PUBLIC, LIVE),
@@ -114,8 +140,8 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("routes", "--route", "x-swarmpy.routes", "Routes", FREE, PRIVATE, LIVE, extension=True),
         Field("release", "", "x-swarmpy.update", "Release", FREE, PRIVATE, extension=True),
         Field("backup", "--backup-*", "x-swarmpy.backup", "Backup", FREE, PRIVATE, LIVE, extension=True),
-        Field("at_most_one", "--at-most-one", "x-swarmpy.at_most_one", "AtMostOne", FREE, PUBLIC, LIVE, extension=True),
-        Field("kill_unhealthy", "--kill-unhealthy", "x-swarmpy.kill_unhealthy", "KillUnhealthy", FREE, PUBLIC, LIVE, extension=True),
+        Field("at_most_one", "--at-most-one", "x-swarmpy.at_most_one", "AtMostOne", FREE, PUBLIC, LIVE, extension=True, codec=BOOL),
+        Field("kill_unhealthy", "--kill-unhealthy", "x-swarmpy.kill_unhealthy", "KillUnhealthy", FREE, PUBLIC, LIVE, extension=True, codec=BOOL),
         Field("omitted", "", "", "", FREE, PUBLIC, LIVE),
         Field("task", "", ".", "TaskTemplate", FREE, PUBLIC, VERSION),
     ),
@@ -131,32 +157,32 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("force_update", "--force", "", "ForceUpdate", FREE, PUBLIC),
     ),
     spec.ContainerSpec: (
-        Field("image", "--image", "image", "Image", CHECKED, PUBLIC),
-        Field("stop_grace_period_s", "--stop-grace-period", "stop_grace_period", "StopGracePeriod", FREE, PUBLIC),
-        Field("drain_timeout_s", "--drain-timeout", "x-swarmpy.drain_timeout", "DrainTimeout", FREE, PUBLIC, extension=True),
-        Field("labels", "--container-label", "labels", "Labels", CHECKED, PUBLIC),
-        Field("command", "--entrypoint", "entrypoint", "Command", FREE, PROGRAM),
-        Field("args", "--args", "command", "Args", FREE, SECRET),
-        Field("env", "--env", "environment", "Env", FREE, ENVIRONMENT),
-        Field("workdir", "--workdir", "working_dir", "Dir", FREE, PUBLIC),
-        Field("user", "--user", "user", "User", FREE, PUBLIC),
-        Field("groups", "--group", "group_add", "Groups", FREE, PUBLIC),
-        Field("hostname", "--hostname", "hostname", "Hostname", CHECKED, PUBLIC),
-        Field("tty", "--tty", "tty", "TTY", FREE, PUBLIC),
-        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC),
-        Field("init", "--init", "init", "Init", FREE, PUBLIC),
-        Field("read_only", "--read-only", "read_only", "ReadOnly", FREE, PUBLIC),
+        Field("image", "--image", "image", "Image", CHECKED, PUBLIC, codec=TEXT),
+        Field("stop_grace_period_s", "--stop-grace-period", "stop_grace_period", "StopGracePeriod", FREE, PUBLIC, codec=DURATION),
+        Field("drain_timeout_s", "--drain-timeout", "x-swarmpy.drain_timeout", "DrainTimeout", FREE, PUBLIC, extension=True, codec=DURATION),
+        Field("labels", "--container-label", "labels", "Labels", CHECKED, PUBLIC, codec=MAP),
+        Field("command", "--entrypoint", "entrypoint", "Command", FREE, PROGRAM, codec=LIST),
+        Field("args", "--args", "command", "Args", FREE, SECRET, codec=LIST),
+        Field("env", "--env", "environment", "Env", FREE, ENVIRONMENT, codec=LIST),
+        Field("workdir", "--workdir", "working_dir", "Dir", FREE, PUBLIC, codec=TEXT),
+        Field("user", "--user", "user", "User", FREE, PUBLIC, codec=TEXT),
+        Field("groups", "--group", "group_add", "Groups", FREE, PUBLIC, codec=LIST),
+        Field("hostname", "--hostname", "hostname", "Hostname", CHECKED, PUBLIC, codec=TEXT),
+        Field("tty", "--tty", "tty", "TTY", FREE, PUBLIC, codec=BOOL),
+        Field("open_stdin", "", "stdin_open", "OpenStdin", FREE, PUBLIC, codec=BOOL),
+        Field("init", "--init", "init", "Init", FREE, PUBLIC, codec=BOOL),
+        Field("read_only", "--read-only", "read_only", "ReadOnly", FREE, PUBLIC, codec=BOOL),
         Field("hosts", "--host", "extra_hosts", "Hosts", FREE, PUBLIC),
-        Field("dns", "--dns", "dns", "DNSConfig.Nameservers", FREE, PUBLIC),
-        Field("dns_search", "--dns-search", "dns_search", "DNSConfig.Search", FREE, PUBLIC),
-        Field("dns_options", "--dns-option", "dns_opt", "DNSConfig.Options", FREE, PUBLIC),
+        Field("dns", "--dns", "dns", "DNSConfig.Nameservers", FREE, PUBLIC, codec=LIST),
+        Field("dns_search", "--dns-search", "dns_search", "DNSConfig.Search", FREE, PUBLIC, codec=LIST),
+        Field("dns_options", "--dns-option", "dns_opt", "DNSConfig.Options", FREE, PUBLIC, codec=LIST),
         Field("mounts", "--mount", "volumes", "Mounts", FREE, PUBLIC),
         Field("secrets", "--secret", "secrets", "Secrets", FREE, PUBLIC),
         Field("configs", "--config", "configs", "Configs", FREE, PUBLIC),
-        Field("cap_add", "--cap-add", "cap_add", "CapabilityAdd", CHECKED, PUBLIC),
-        Field("cap_drop", "--cap-drop", "cap_drop", "CapabilityDrop", FREE, PUBLIC),
-        Field("sysctls", "--sysctl", "sysctls", "Sysctls", CHECKED, PUBLIC),
-        Field("stop_signal", "--stop-signal", "stop_signal", "StopSignal", FREE, PUBLIC),
+        Field("cap_add", "--cap-add", "cap_add", "CapabilityAdd", CHECKED, PUBLIC, codec=LIST),
+        Field("cap_drop", "--cap-drop", "cap_drop", "CapabilityDrop", FREE, PUBLIC, codec=LIST),
+        Field("sysctls", "--sysctl", "sysctls", "Sysctls", CHECKED, PUBLIC, codec=MAP),
+        Field("stop_signal", "--stop-signal", "stop_signal", "StopSignal", FREE, PUBLIC, codec=TEXT),
         Field("healthcheck", "--health-*", "healthcheck", "Healthcheck", FREE, PUBLIC),
         Field("readiness", "--ready-*", "x-swarmpy.readiness", "Readiness", FREE, PUBLIC, extension=True),
         Field("ulimits", "--ulimit", "ulimits", "Ulimits", CHECKED, PUBLIC),
@@ -165,11 +191,11 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
     ),
     spec.Healthcheck: (
         Field("test", "--*-cmd", ".test", "Test", FREE, PROBE),
-        Field("interval_s", "--*-interval", ".interval", "Interval", FREE, PUBLIC),
-        Field("timeout_s", "--*-timeout", ".timeout", "Timeout", FREE, PUBLIC),
-        Field("retries", "--*-retries", ".retries", "Retries", FREE, PUBLIC),
-        Field("start_period_s", "--*-start-period", ".start_period", "StartPeriod", FREE, PUBLIC),
-        Field("start_interval_s", "--*-start-interval", ".start_interval", "StartInterval", FREE, PUBLIC),
+        Field("interval_s", "--*-interval", ".interval", "Interval", FREE, PUBLIC, codec=DURATION),
+        Field("timeout_s", "--*-timeout", ".timeout", "Timeout", FREE, PUBLIC, codec=DURATION),
+        Field("retries", "--*-retries", ".retries", "Retries", FREE, PUBLIC, codec=COUNT),
+        Field("start_period_s", "--*-start-period", ".start_period", "StartPeriod", FREE, PUBLIC, codec=DURATION),
+        Field("start_interval_s", "--*-start-interval", ".start_interval", "StartInterval", FREE, PUBLIC, codec=DURATION),
     ),
     spec.Mount: (
         Field("type", "--mount type", ".type", "Type", CHECKED, PUBLIC),
@@ -218,29 +244,29 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("access", "--device", ".permissions", "CgroupPermissions", FREE, PUBLIC),
     ),
     spec.Resources: (
-        Field("nano_cpus", "--*-cpu", ".cpus", "NanoCPUs", FREE, PUBLIC),
-        Field("memory_bytes", "--*-memory", ".memory", "MemoryBytes", FREE, PUBLIC),
+        Field("nano_cpus", "--*-cpu", ".cpus", "NanoCPUs", FREE, PUBLIC, codec=CPUS),
+        Field("memory_bytes", "--*-memory", ".memory", "MemoryBytes", FREE, PUBLIC, codec=BYTES),
         Field("pids", "--*-pids", ".pids", "Pids", FREE, PUBLIC),
         Field("generic", "--generic-resource", ".generic_resources", "GenericResources", CHECKED, PUBLIC),
     ),
     spec.RestartPolicy: (
-        Field("condition", "--restart-condition", ".condition", "Condition", FREE, PUBLIC),
-        Field("delay_s", "--restart-delay", ".delay", "Delay", FREE, PUBLIC),
-        Field("max_attempts", "--restart-max-attempts", ".max_attempts", "MaxAttempts", FREE, PUBLIC),
-        Field("window_s", "--restart-window", ".window", "Window", FREE, PUBLIC),
+        Field("condition", "--restart-condition", ".condition", "Condition", FREE, PUBLIC, codec=CHOICE),
+        Field("delay_s", "--restart-delay", ".delay", "Delay", FREE, PUBLIC, codec=DURATION),
+        Field("max_attempts", "--restart-max-attempts", ".max_attempts", "MaxAttempts", FREE, PUBLIC, codec=COUNT),
+        Field("window_s", "--restart-window", ".window", "Window", FREE, PUBLIC, codec=DURATION),
     ),
     spec.Placement: (
-        Field("constraints", "--constraint", ".constraints", "Constraints", CHECKED, PUBLIC),
-        Field("preferences", "--placement-pref", ".preferences", "Preferences", FREE, PUBLIC),
-        Field("max_replicas", "--replicas-max-per-node", ".max_replicas_per_node", "MaxReplicas", FREE, PUBLIC),
+        Field("constraints", "--constraint", "deploy.placement.constraints", "Constraints", CHECKED, PUBLIC, codec=LIST),
+        Field("preferences", "--placement-pref", "deploy.placement.preferences", "Preferences", FREE, PUBLIC),
+        Field("max_replicas", "--replicas-max-per-node", "deploy.placement.max_replicas_per_node", "MaxReplicas", FREE, PUBLIC, codec=COUNT),
         Field("platforms", "", "", "Platforms", FREE, PUBLIC),  # taken from the image's manifest
-        Field("strategy", "--placement-strategy", "x-swarmpy.placement_strategy", "Strategy", FREE, PUBLIC, extension=True),
-        Field("volume_affinity", "--volume-affinity", "x-swarmpy.volume_affinity", "VolumeAffinity", FREE, PUBLIC, extension=True),
+        Field("strategy", "--placement-strategy", "x-swarmpy.placement_strategy", "Strategy", FREE, PUBLIC, extension=True, codec=CHOICE),
+        Field("volume_affinity", "--volume-affinity", "x-swarmpy.volume_affinity", "VolumeAffinity", FREE, PUBLIC, extension=True, codec=CHOICE),
     ),
     spec.NetworkAttachment: (
-        Field("target", "--network name", ".", "Target", CHECKED, PUBLIC),
-        Field("aliases", "--network alias", ".aliases", "Aliases", CHECKED, PUBLIC),
-        Field("driver_options", "", "", "DriverOpts", FREE, PRIVATE),  # kept for Docker's clients
+        Field("target", "--network name", ".", "Target", CHECKED, PUBLIC, codec=TEXT),
+        Field("aliases", "--network alias", ".aliases", "Aliases", CHECKED, PUBLIC, codec=LIST),
+        Field("driver_options", "", "", "DriverOpts", FREE, PRIVATE, codec=MAP),  # kept for Docker's clients
         # These three are for standalone containers.
         Field("address", "", "", "", REFUSED, PUBLIC),
         Field("links", "", "", "", REFUSED, PUBLIC),
@@ -265,12 +291,12 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("history", "--schedule-history-limit", ".history_limit", "HistoryLimit", FREE, PUBLIC),
     ),
     spec.UpdateConfig: (
-        Field("parallelism", "--*-parallelism", ".parallelism", "Parallelism", FREE, PUBLIC),
-        Field("delay_s", "--*-delay", ".delay", "Delay", FREE, PUBLIC),
-        Field("failure_action", "--*-failure-action", ".failure_action", "FailureAction", FREE, PUBLIC),
-        Field("monitor_s", "--*-monitor", ".monitor", "Monitor", FREE, PUBLIC),
-        Field("max_failure_ratio", "--*-max-failure-ratio", ".max_failure_ratio", "MaxFailureRatio", FREE, PUBLIC),
-        Field("order", "--*-order", ".order", "Order", FREE, PUBLIC),
+        Field("parallelism", "--*-parallelism", ".parallelism", "Parallelism", FREE, PUBLIC, codec=COUNT),
+        Field("delay_s", "--*-delay", ".delay", "Delay", FREE, PUBLIC, codec=DURATION),
+        Field("failure_action", "--*-failure-action", ".failure_action", "FailureAction", FREE, PUBLIC, codec=CHOICE),
+        Field("monitor_s", "--*-monitor", ".monitor", "Monitor", FREE, PUBLIC, codec=DURATION),
+        Field("max_failure_ratio", "--*-max-failure-ratio", ".max_failure_ratio", "MaxFailureRatio", FREE, PUBLIC, codec=RATIO),
+        Field("order", "--*-order", ".order", "Order", FREE, PUBLIC, codec=CHOICE),
         Field("is_said", "", "", "", FREE, PUBLIC),  # records what an Engine API client sent
     ),
     spec.OmittedSettings: (
@@ -302,27 +328,27 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("path", "--route", ".path", "Path", FREE, PRIVATE),
         Field("tls", "--route tls", ".tls", "TLS", FREE, PRIVATE),
         Field("tls_secret", "--route tls", ".tls", "TLS", CHECKED, PRIVATE),
-        Field("strip_prefix", "--route strip-prefix", ".strip_prefix", "StripPrefix", FREE, PRIVATE),
+        Field("strip_prefix", "--route strip-prefix", ".strip_prefix", "StripPrefix", FREE, PRIVATE, codec=BOOL),
         Field("redirect_from", "--route redirect-from", ".redirect_from", "RedirectFrom", CHECKED, PRIVATE),
         Field("allow", "--route allow", ".allow", "Allow", FREE, PRIVATE),
-        Field("basic_auth", "--route basic-auth", ".basic_auth", "BasicAuth", CHECKED, PRIVATE),
-        Field("hsts_s", "--route hsts", ".hsts", "HSTS", FREE, PRIVATE),
-        Field("timeout_s", "--route timeout", ".timeout", "Timeout", FREE, PRIVATE),
-        Field("maintenance", "--route maintenance", ".maintenance", "Maintenance", FREE, PRIVATE),
-        Field("sticky", "--route sticky", ".sticky", "Sticky", FREE, PRIVATE),
+        Field("basic_auth", "--route basic-auth", ".basic_auth", "BasicAuth", CHECKED, PRIVATE, codec=TEXT),
+        Field("hsts_s", "--route hsts", ".hsts", "HSTS", FREE, PRIVATE, codec=DURATION),
+        Field("timeout_s", "--route timeout", ".timeout", "Timeout", FREE, PRIVATE, codec=DURATION),
+        Field("maintenance", "--route maintenance", ".maintenance", "Maintenance", FREE, PRIVATE, codec=BOOL),
+        Field("sticky", "--route sticky", ".sticky", "Sticky", FREE, PRIVATE, codec=BOOL),
         Field("backend_tls", "--route scheme=https", ".scheme", "Scheme", FREE, PRIVATE),
         Field("http2", "--route http2=false", ".http2", "DisableHTTP2", FREE, PRIVATE),
-        Field("prefers_http2", "--route http2=true", ".http2", "PreferHTTP2", FREE, PRIVATE),
-        Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE),
-        Field("request_headers", "--route request-header", ".request_headers", "RequestHeaders", FREE, ENVIRONMENT),
-        Field("response_headers", "--route response-header", ".response_headers", "ResponseHeaders", FREE, PRIVATE),
-        Field("compress", "--route compress", ".compress", "Compress", FREE, PRIVATE),
+        Field("prefers_http2", "--route http2=true", ".http2", "PreferHTTP2", FREE, PRIVATE, codec=BOOL),
+        Field("keep_redirects", "--route keep-redirects", ".keep_redirects", "KeepRedirects", FREE, PRIVATE, codec=BOOL),
+        Field("request_headers", "--route request-header", ".request_headers", "RequestHeaders", FREE, ENVIRONMENT, codec=LIST),
+        Field("response_headers", "--route response-header", ".response_headers", "ResponseHeaders", FREE, PRIVATE, codec=LIST),
+        Field("compress", "--route compress", ".compress", "Compress", FREE, PRIVATE, codec=BOOL),
         Field("redirects", "--route redirect", ".redirects", "Redirects", FREE, PRIVATE),
         Field("rate_limit", "--route rate-limit", ".rate_limit", "RateLimit", FREE, PRIVATE),
-        Field("error_page", "--route error-page", ".error_page", "ErrorPage", CHECKED, PRIVATE),
-        Field("maintenance_page", "--route maintenance-page", ".maintenance_page", "MaintenancePage", CHECKED, PRIVATE),
+        Field("error_page", "--route error-page", ".error_page", "ErrorPage", CHECKED, PRIVATE, codec=TEXT),
+        Field("maintenance_page", "--route maintenance-page", ".maintenance_page", "MaintenancePage", CHECKED, PRIVATE, codec=TEXT),
         Field("forward_auth", "--route forward-auth", ".forward_auth", "ForwardAuth", FREE, PRIVATE),
-        Field("auth_headers", "--route auth-header", ".auth_headers", "AuthHeaders", FREE, PRIVATE),
+        Field("auth_headers", "--route auth-header", ".auth_headers", "AuthHeaders", FREE, PRIVATE, codec=LIST),
     ),
     RedirectSpec: (
         Field("source", "--route redirect", ".", "Source", FREE, PRIVATE),
@@ -339,40 +365,40 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("path", "--route forward-auth", ".", "Path", FREE, PRIVATE),
     ),
     RolloutPolicy: (
-        Field("deadline_s", "--update-deadline", ".deadline", "Deadline", FREE, PRIVATE, LIVE),
-        Field("canary_tasks", "--update-canary", ".canary", "CanaryTasks", FREE, PRIVATE, LIVE),
-        Field("canary_ratio", "--update-canary", ".canary", "CanaryRatio", FREE, PRIVATE, LIVE),
-        Field("canary_weight", "--update-canary-weight", ".canary_weight", "CanaryWeight", FREE, PRIVATE, LIVE),
-        Field("promote_after_s", "--update-promote", ".promote", "PromoteAfter", FREE, PRIVATE, LIVE),
-        Field("max_error_ratio", "--update-max-errors", ".max_errors", "MaxErrorRatio", FREE, PRIVATE, LIVE),
-        Field("max_latency_s", "--update-max-latency", ".max_latency", "MaxLatency", FREE, PRIVATE, LIVE),
+        Field("deadline_s", "--update-deadline", ".deadline", "Deadline", FREE, PRIVATE, LIVE, codec=DURATION),
+        Field("canary_tasks", "--update-canary", ".canary", "CanaryTasks", FREE, PRIVATE, LIVE, codec=COUNT),
+        Field("canary_ratio", "--update-canary", ".canary", "CanaryRatio", FREE, PRIVATE, LIVE, codec=RATIO),
+        Field("canary_weight", "--update-canary-weight", ".canary_weight", "CanaryWeight", FREE, PRIVATE, LIVE, codec=RATIO),
+        Field("promote_after_s", "--update-promote", ".promote", "PromoteAfter", FREE, PRIVATE, LIVE, codec=DURATION),
+        Field("max_error_ratio", "--update-max-errors", ".max_errors", "MaxErrorRatio", FREE, PRIVATE, LIVE, codec=RATIO),
+        Field("max_latency_s", "--update-max-latency", ".max_latency", "MaxLatency", FREE, PRIVATE, LIVE, codec=DURATION),
         # The hook runs in the version's own task template, and so has no more access than the service.
         Field("before_update", "--before-update", "x-swarmpy.before_update", "BeforeUpdate", FREE, PRIVATE, VERSION),
     ),
     UpdateHook: (
-        Field("command", "--before-update", ".command", "Command", FREE, SECRET),
-        Field("timeout_s", "--before-update-timeout", ".timeout", "Timeout", FREE, PRIVATE),
+        Field("command", "--before-update", ".command", "Command", FREE, SECRET, codec=LIST),
+        Field("timeout_s", "--before-update-timeout", ".timeout", "Timeout", FREE, PRIVATE, codec=DURATION),
     ),
     AutoscalingPolicy: (
-        Field("min_replicas", "--replicas-min", ".min", "MinReplicas", FREE, PRIVATE),
-        Field("max_replicas", "--replicas-max", ".max", "MaxReplicas", FREE, PRIVATE),
-        Field("cpu_ratio", "--scale-on cpu", ".cpu", "CPURatio", FREE, PRIVATE),
+        Field("min_replicas", "--replicas-min", ".min", "MinReplicas", FREE, PRIVATE, codec=COUNT),
+        Field("max_replicas", "--replicas-max", ".max", "MaxReplicas", FREE, PRIVATE, codec=COUNT),
+        Field("cpu_ratio", "--scale-on cpu", ".cpu", "CPURatio", FREE, PRIVATE, codec=RATIO),
         Field("requests_per_s", "--scale-on requests", ".requests", "RequestsPerSecond", FREE, PRIVATE),
-        Field("connections", "--scale-on connections", ".connections", "Connections", FREE, PRIVATE),
-        Field("idle_after_s", "--idle-after", ".idle_after", "IdleAfter", FREE, PRIVATE),
-        Field("scale_down_after_s", "--scale-down-after", ".scale_down_after", "ScaleDownAfter", FREE, PRIVATE),
+        Field("connections", "--scale-on connections", ".connections", "Connections", FREE, PRIVATE, codec=COUNT),
+        Field("idle_after_s", "--idle-after", ".idle_after", "IdleAfter", FREE, PRIVATE, codec=DURATION),
+        Field("scale_down_after_s", "--scale-down-after", ".scale_down_after", "ScaleDownAfter", FREE, PRIVATE, codec=DURATION),
     ),
     BackupPolicy: (
-        Field("schedule", "--backup-schedule", ".schedule", "Schedule", FREE, PRIVATE),
-        Field("keep_s", "--backup-keep", ".keep", "Keep", FREE, PRIVATE),
+        Field("schedule", "--backup-schedule", ".schedule", "Schedule", FREE, PRIVATE, codec=TEXT),
+        Field("keep_s", "--backup-keep", ".keep", "Keep", FREE, PRIVATE, codec=DURATION),
         Field("mode", "--backup-mode", ".mode", "Mode", FREE, PRIVATE),
-        Field("target", "--backup-target", ".target", "Target", FREE, PRIVATE),
+        Field("target", "--backup-target", ".target", "Target", FREE, PRIVATE, codec=TEXT),
         # Both commands run in the service's own containers, and so have no more access than the service.
-        Field("dump_command", "--backup-dump", ".dump", "Dump", FREE, SECRET),
-        Field("restore_command", "--backup-restore", ".restore", "Restore", FREE, SECRET),
-        Field("max_pause_s", "--backup-max-pause", ".max_pause", "MaxPause", FREE, PRIVATE),
-        Field("exclude", "--backup-exclude", ".exclude", "Exclude", FREE, PRIVATE),
-        Field("include", "--backup-include", ".include", "Include", FREE, PRIVATE),
+        Field("dump_command", "--backup-dump", ".dump", "Dump", FREE, SECRET, codec=LIST),
+        Field("restore_command", "--backup-restore", ".restore", "Restore", FREE, SECRET, codec=LIST),
+        Field("max_pause_s", "--backup-max-pause", ".max_pause", "MaxPause", FREE, PRIVATE, codec=DURATION),
+        Field("exclude", "--backup-exclude", ".exclude", "Exclude", FREE, PRIVATE, codec=LIST),
+        Field("include", "--backup-include", ".include", "Include", FREE, PRIVATE, codec=LIST),
     ),
 }
 """The rows of each struct in a service spec."""

@@ -88,7 +88,16 @@ def test_commit_returns_when_the_last_request_is_acknowledged(kernel: Kernel) ->
 
 
 def test_nothing_is_sent_for_an_empty_batch(kernel: Kernel) -> None:
+    received = []
+
+    def record(sent: list[NetlinkHeader]) -> list[bytes]:
+        received.append(sent)
+        return []
+
+    kernel.answers = [record]
     kernel.sock.commit(NftBatch())
+    kernel.close()  # waits until the kernel has read everything
+    assert received == []
 
 
 def test_first_error_is_raised_with_the_kernel_message(kernel: Kernel) -> None:
