@@ -28,6 +28,7 @@ from swarmpy.manager.access.caller import Principal, current_caller
 from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.access.visibility import CommitFilter, FilteredView
 from swarmpy.manager.store.commit import RowChange
+from swarmpy.manager.store.overlay import PendingWritesView
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import SERVICES, TABLES, Scope, Table
@@ -62,6 +63,10 @@ class GuardedStore:
     def view(self) -> StoreView:
         caller = current_caller()
         return self._store.view() if caller.is_admin else FilteredView(self._store.view(), caller)
+
+    def overlay(self) -> PendingWritesView:
+        """Return the view for a dry run. Like a transaction, it reads all rows, hidden ones too."""
+        return self._store.overlay()
 
     def watch(self, *tables: Table[Any], since: int | None = None, service_id: str = "") -> Watch:
         caller = current_caller()

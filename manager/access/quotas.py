@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from swarmpy.errors import Code, SwarmError
@@ -11,7 +11,7 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access.users import NO_QUOTA
-from swarmpy.model.deploys.quota import check_quota, counted, quota_on
+from swarmpy.model.deploys.quota import QuotaViolation, check_quota, counted, quota_on
 from swarmpy.model.workload.service import Service
 from swarmpy.reasons import Reason
 from swarmpy.rpc.policy import policy_of
@@ -23,6 +23,15 @@ def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange
     This hook compares the rows of each write transaction, so it covers every call that can raise a stack's usage.
     `view` includes the changes.
     """
+    if violations := list(quota_violations(view, caller, changes)):
+        name = violations[0].service
+        reasons = "; ".join(violation.problem.message for violation in violations if violation.service == name)
+        updated = {change.before.name for change in changes if change.table is SERVICES and change.before}
+        message = f"{caller.user} may not {'update' if name in updated else 'create'} service {name}: {reasons}"
+        raise SwarmError(Code.PERMISSION_DENIED, message, reason=Reason.QUOTA_EXCEEDED)
+
+
+def quota_violations(view: StoreView, caller: Principal, changes: Sequence[RowChange[Any]]) -> Iterator[QuotaViolation]:
     changed: list[RowChange[Service]] = [change for change in changes if change.table is SERVICES]
     changed_ids = {change.id for change in changed}
     is_rollback = policy_of(caller.method).restores or all(map(_restores_previous_tasks, changed))
@@ -33,12 +42,7 @@ def check_quotas(view: StoreView, caller: Principal, changes: Sequence[RowChange
         earlier = [service for service in services if service.id not in changed_ids]
         earlier += (change.before for change in changed if change.before is not None and change.before.stack == stack)
         before, after = ({service.name: counted(service) for service in side} for side in (earlier, services))
-        if violations := check_quota(quota, before, after, list(view.all(NODES)), is_rollback=is_rollback):
-            name = violations[0].service
-            reasons = "; ".join(violation.problem.message for violation in violations if violation.service == name)
-            verb = "update" if name in before else "create"
-            message = f"{caller.user} may not {verb} service {name}: {reasons}"
-            raise SwarmError(Code.PERMISSION_DENIED, message, reason=Reason.QUOTA_EXCEEDED)
+        yield from check_quota(quota, before, after, list(view.all(NODES)), is_rollback=is_rollback)
 
 
 def _restores_previous_tasks(change: RowChange[Service]) -> bool:

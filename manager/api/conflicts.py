@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterator
+from functools import partial
 from typing import Any
 
 from swarmpy.errors import Problem, SwarmError
@@ -20,10 +21,13 @@ from swarmpy.manager.api.secret_variables import variable_problems
 from swarmpy.manager.api.service_checks import check_feature_levels, port_conflicts
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.access.users import Role
+from swarmpy.model.deploys.replaced_mounts import storage_by_target
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.workload.project_files import changed_directories, check_file_changes
 from swarmpy.model.workload.service import Service
 
 
@@ -89,6 +93,9 @@ def _service_conflicts(
     if before is None:
         return
     yield from _raised("release", check_canary_endpoints, before, spec)
+    for files in changed_directories(before, spec)[:1]:
+        check_files = partial(check_file_changes, is_upgrading=cluster_level(view) < features.DATA_RULES)
+        yield from _raised(storage_by_target(spec)[files.directory.target].field, check_files, before, spec)
     if (kind := before.spec.mode.kind) is not spec.mode.kind:
         fix = f"keep it, or run `swarmpy service rm {spec.name}` first"
         yield Problem(

@@ -1,10 +1,10 @@
-"""Dry runs of writes, with which a client checks a whole stack before it changes anything."""
+"""The dry run of writing one spec. `plan/planner.py` makes it for each object of a stack."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from itertools import islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.errors import InvalidSpecError, Problem, invalid
@@ -29,71 +29,121 @@ from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.validate import validate_config_spec, validate_network_spec, validate_secret_spec, validate_service
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import fill, from_proto
 
 MAX_REFUSALS: Final = 100
 
-_SPECS: Final[Mapping[str, tuple[type[Any], Table[Any], Callable[[Any], list[Problem]]]]] = {
-    "service": (ServiceSpec, SERVICES, validate_service),
-    "network": (NetworkSpec, NETWORKS, validate_network_spec),
-    "secret": (SecretSpec, SECRETS, validate_secret_spec),
-    "config": (ConfigSpec, CONFIGS, validate_config_spec),
+_SPECS: Final[Mapping[str, tuple[type[Any], Table[Any]]]] = {
+    "service": (ServiceSpec, SERVICES),
+    "network": (NetworkSpec, NETWORKS),
+    "secret": (SecretSpec, SECRETS),
+    "config": (ConfigSpec, CONFIGS),
+}
+_VALIDATORS: Final[Mapping[Table[Any], Callable[[Any], list[Problem]]]] = {
+    SERVICES: validate_service,
+    NETWORKS: validate_network_spec,
+    SECRETS: validate_secret_spec,
+    CONFIGS: validate_config_spec,
 }
 
 
-def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
-    """Return why the current caller could not store a spec: missing permissions or, if there are none, conflicts.
+class SpecReview(NamedTuple):
+    """A spec as it would be stored in place of `before`, and the missing permissions or, without any, the conflicts."""
+
+    spec: Any
+    before: Any
+    refusals: list[Problem]
+    conflicts: list[Problem]
+
+
+def review_spec(
+    view: StoreView,
+    table: Table[Any],
+    spec: Any,
+    replaced: Collection[str] = (),
+    empty_directories: Collection[str] = (),
+) -> SpecReview:
+    """Return why the current caller could not store a valid spec. For the last two arguments, see `find_conflicts`.
 
     An object of the same name that the caller cannot deploy counts as missing, so that nothing about it is revealed.
     `view` must include the rows that are hidden from the caller.
 
     Raises:
-        SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
+        SwarmError: PERMISSION_DENIED without the deployer role on the spec's stack.
     """
-    kind = request.WhichOneof("spec")
-    if kind is None:
-        raise invalid("there is no spec to check: send a service, network, secret or config spec")
-    if kind == "routes":
-        return _check_routes(view, request.routes)
-    spec_type, table, validate = _SPECS[kind]
-    spec, caller = from_proto(getattr(request, kind), spec_type), current_caller()
-    if problems := validate(spec):
-        raise InvalidSpecError(problems)
-    stack = spec.labels.get(STACK_LABEL, "")
+    caller, stack = current_caller(), spec.labels.get(STACK_LABEL, "")
     if not caller.may(Role.DEPLOYER, stack):
         raise caller.denied(f"deploy {table.noun} {spec.name}", Role.DEPLOYER, stack)
     named = view.find(table, "name", spec.name)
     before = next((row for row in named if caller.may(Role.DEPLOYER, row.spec.labels.get(STACK_LABEL, ""))), None)
-    response = pb.CheckSpecResponse(user=caller.user)
     needs: list[NeededException] = []
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
-        notes, spec = overlap_notes(spec), with_one_writer(spec)
-        fill(response.service, spec)
-        if not needs:
-            visible = view if caller.is_admin else FilteredView(view, caller)
-            response.notes.extend([*notes, *gathering_notes(view, spec, None if before is None else before.spec)])
-            response.notes.extend(port_notes(before, spec, has_file=bool(stack)))
-            response.warnings.extend(spec_warnings(visible, spec, None if before is None else before.spec))
-            response.notes.extend(
-                renamed_stack_notes(visible, spec, view.all(VOLUME_TRANSFERS)) if before is None else ()
-            )
-            response.warnings.extend(backup_warnings(view, None if before is None else before.spec, spec))
-        # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
-        # only the digest of an image in the deployer's own stack.
-        if not named:
-            response.data_image = data_image(view, spec, "" if caller.is_admin else f"{stack}_")
+        spec = with_one_writer(spec)
     if not caller.is_admin:
         needs += review(view, caller, spec, before, is_new_data=table in (SECRETS, CONFIGS))
-    for need in needs[:MAX_REFUSALS]:
-        response.refusals.add(path=need.path, message=describe(need))
     # As in a real write, conflicts are checked only if the spec is allowed. The conflicts of a forbidden name or port
     # would reveal other stacks' objects.
-    if not needs:
-        conflicts = find_conflicts(view, table, spec, frozenset(request.replaced), frozenset(request.empty_directories))
-        for problem in islice(conflicts, MAX_REFUSALS):
-            response.conflicts.add(path=problem.path, message=problem.message)
+    conflicts = () if needs else find_conflicts(view, table, spec, replaced, empty_directories)
+    refusals = [Problem(need.path, describe(need)) for need in needs[:MAX_REFUSALS]]
+    return SpecReview(spec, before, refusals, list(islice(conflicts, MAX_REFUSALS)))
+
+
+def validate_spec(table: Table[Any], spec: Any) -> list[Problem]:
+    return _VALIDATORS[table](spec)
+
+
+def service_notes(
+    view: StoreView, requested: ServiceSpec, spec: ServiceSpec, before: Service | None, *, with_gathering: bool = True
+) -> list[str]:
+    """Return what the managers decide for a service's data and ports when they store `requested` as `spec`."""
+    notes = overlap_notes(requested)
+    notes += gathering_notes(view, spec, None if before is None else before.spec) if with_gathering else ()
+    notes += port_notes(before, spec, has_file=STACK_LABEL in spec.labels)
+    notes += renamed_stack_notes(_shown(view), spec, view.all(VOLUME_TRANSFERS)) if before is None else ()
+    return notes
+
+
+def data_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:
+    """Return what it means for a service's data that `spec` replaces `before`."""
+    return [*spec_warnings(_shown(view), spec, before), *backup_warnings(view, before, spec)]
+
+
+def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
+    """Check the one spec in a request; see `review_spec`. Raises INVALID_ARGUMENT if the spec is invalid."""
+    kind = request.WhichOneof("spec")
+    if kind is None:
+        raise invalid("there is no spec to check: send a service, network, secret or config spec")
+    if kind == "routes":  # COMPAT(0.11.0): the CLI of 0.9.0 checks a stack's routes this way
+        return _check_routes(view, request.routes)
+    (spec_type, table), caller = _SPECS[kind], current_caller()
+    requested = from_proto(getattr(request, kind), spec_type)
+    if problems := validate_spec(table, requested):
+        raise InvalidSpecError(problems)
+    replaced, empty_directories = frozenset(request.replaced), frozenset(request.empty_directories)
+    spec, before, refusals, conflicts = review_spec(view, table, requested, replaced, empty_directories)
+    response = pb.CheckSpecResponse(user=caller.user)
+    for problem in refusals:
+        response.refusals.add(path=problem.path, message=problem.message)
+    for problem in conflicts:
+        response.conflicts.add(path=problem.path, message=problem.message)
+    if table is SERVICES:
+        fill(response.service, spec)
+        if not refusals:
+            response.notes.extend(service_notes(view, requested, spec, before))
+            response.warnings.extend(data_warnings(view, spec, None if before is None else before.spec))
+        # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
+        # only the digest of an image in the deployer's own stack.
+        if not view.find(SERVICES, "name", spec.name):
+            prefix = "" if caller.is_admin else f"{spec.labels.get(STACK_LABEL, '')}_"
+            response.data_image = data_image(view, spec, prefix)
     return response
+
+
+def _shown(view: StoreView) -> StoreView:
+    """Return the view with redacted rows too, so that no message confirms a guess about a value."""
+    return view if (caller := current_caller()).is_admin else FilteredView(view, caller)
 
 
 def _check_routes(view: StoreView, request: pb.CheckSpecRequest.StackRoutes) -> pb.CheckSpecResponse:

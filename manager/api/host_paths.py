@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence, Set
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,15 +19,21 @@ from swarmpy.manager.node_calls.client import open_node_client
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.access.users import Role
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.colocation import eligible_nodes
 from swarmpy.model.placement.shared_volumes import (
     LOCAL_PATHS_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
     gathering_mounts,
+    listed_in,
 )
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.parsing.mounts import written_directories
 
 _NODES_AT_ONCE: Final = 32
@@ -54,7 +60,7 @@ class PathLocator:
     async def examine(self, spec: ServiceSpec) -> tuple[ServiceSpec, frozenset[str]]:
         """Return a spec with the labels that place its replicas, and its new directories in which no node has files.
 
-        `stack deploy` looks for the paths itself. This does the same for all other clients.
+        A stack's plan does the same for all its services at once.
         """
         view = self._store.view()
         before = next((service.spec for service in view.find(SERVICES, "name", spec.name)), None)
@@ -71,9 +77,13 @@ class PathLocator:
             spec = replace(spec, labels={key: value for key, value in spec.labels.items() if key not in _LABELS})
         common = written.intersection(gathering_mounts(spec, written))
         locations = await self.locate(spec.labels.get(STACK_LABEL, ""), sorted(new | common)[:MAX_PATHS])
-        return replace(spec, labels=spec.labels | _placement_labels(common, locations)), locations.without_files(new)
+        nodes, local = self._store.view().all(NODES), set(filter(locations.is_local, common))
+        labels = placement_labels(spec, local, nodes, locations, is_new=before is None) if local else {}
+        return replace(spec, labels=spec.labels | labels), locations.without_files(new)
 
     async def locate(self, stack: str, requested: Sequence[str]) -> PathLocations:
+        if len(requested) > MAX_PATHS:
+            raise invalid(f"a stack can have at most {MAX_PATHS} bind mount sources, not {len(requested)}")
         caller, view = current_caller(), self._store.view()
         paths = [path for path in requested if may_bind(view, caller, stack, path)]
         locations = PathLocations(found={}, failed={}, forbidden=frozenset(requested) - frozenset(paths))
@@ -95,17 +105,42 @@ class PathLocator:
         return locations
 
 
-def _placement_labels(common: Collection[str], locations: PathLocations) -> dict[str, str]:
-    """Return the labels that gather replicas on a node that has their directories, and preferably files in them."""
-    if not (paths := set(filter(locations.is_local, common))):
+def literal_paths(spec: ServiceSpec) -> set[str]:
+    """Return a service's bind mount sources, except those that each node resolves itself."""
+    return {path for path in mounts_of(spec.task).binds if "{{" not in path and map_engine_path(path) is None}
+
+
+def placement_labels(
+    spec: ServiceSpec,
+    sources: Set[str],
+    nodes: Collection[Node],
+    locations: PathLocations,
+    project_paths: Collection[str] = (),
+    *,
+    is_new: bool,
+) -> dict[str, str]:
+    """Return the labels with the paths that gather a service's replicas, and the nodes that have all its `sources`.
+
+    A project's path with files on several nodes is a checkout of its code, which gathers no replicas.
+    """
+    if spec.mode.kind.is_global or not sources:
         return {}
-    having = {node_id for node_id, found in locations.found.items() if paths <= found}
-    for filled in map(locations.nodes_with_files, sorted(paths)):
-        having = having & filled or having
-    labels = {LOCAL_PATHS_LABEL: ",".join(sorted(paths))}
-    if having and having != locations.found.keys():
-        labels[START_NODES_LABEL] = ",".join(sorted(having)[:MAX_START_NODES])
-    return labels
+    checkouts = {path for path in sources if path in project_paths and len(locations.nodes_with_files(path)) > 1}
+    local = set(filter(locations.is_local, sources - checkouts))
+    gathering = sorted(local.intersection(gathering_mounts(spec, local)))
+    labels = {LOCAL_PATHS_LABEL: ",".join(gathering)} if gathering else {}
+    having = {node_id for node_id, found in locations.found.items() if sources - locations.forbidden <= found}
+    if gathering or (is_single_replica(spec) and spec.task.placement.volume_affinity is not VolumeAffinity.NONE):
+        # The directory may have been filled by hand, so a node where it is empty counts as lacking it.
+        eligible = {node.id for node in eligible_nodes(spec, nodes)}
+        for filled in map(locations.nodes_with_files, written_directories(spec.task)):
+            having = having & filled if having & filled & eligible else having
+    if having == locations.found.keys():
+        return labels
+    # A node that has not responded may have the paths, and the service's data.
+    having |= {node.id for node in nodes if node.id not in locations.found and not (is_new and node.is_ready)}
+    having = having & listed_in(spec, START_NODES_LABEL) or having  # an adoption has chosen a node already
+    return labels | ({START_NODES_LABEL: ",".join(sorted(having)[:MAX_START_NODES])} if having else {})
 
 
 class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
@@ -115,7 +150,5 @@ class HostPathsServicer(host_paths_pb2_grpc.HostPathsServicer):
     async def LocatePaths(self, request: pb.LocatePathsRequest, context: Any) -> pb.LocatePathsResponse:  # noqa: N802  # the proto's name
         if not (caller := current_caller()).may(Role.DEPLOYER, request.stack):
             raise caller.denied(f"deploy stack {request.stack}", Role.DEPLOYER, request.stack)
-        if len(request.paths) > MAX_PATHS:
-            raise invalid(f"a stack can have at most {MAX_PATHS} bind mount sources, not {len(request.paths)}")
         locations = await self._locator.locate(request.stack, request.paths)
         return pb.LocatePathsResponse(locations=msgspec.msgpack.encode(locations))

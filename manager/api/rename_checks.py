@@ -2,7 +2,7 @@
 gather running replicas on one node.
 
 The checks look at one spec at a time, so they also cover
-`docker stack deploy`. The checks in `swarmpy/compose/renames.py` look at the whole stack file.
+`docker stack deploy`. The checks in `plan/renames.py` look at the whole stack file.
 """
 
 from __future__ import annotations

@@ -30,6 +30,7 @@ from swarmpy.manager.api.mesh import MeshApi
 from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
+from swarmpy.manager.api.plan.planner import check_stack
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.reboots import RebootsApi
@@ -251,6 +252,8 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         return pb.GetServiceResponse(service=_service_to_proto(service), status=self._services.status(service))
 
     async def CheckSpec(self, request: pb.CheckSpecRequest, context: Any) -> pb.CheckSpecResponse:
+        if request.plan:
+            return await check_stack(self._store, self._paths, request.plan, self._clock.now())
         return dry_run(unfiltered(self._store.view()), request)
 
     async def ExplainService(self, request: pb.ExplainServiceRequest, context: Any) -> pb.ExplainServiceResponse:

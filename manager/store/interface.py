@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Protocol, TypeVar
 
+from swarmpy.manager.store.overlay import PendingWritesView
 from swarmpy.manager.store.snapshot import Snapshot
 from swarmpy.manager.store.tables import Table
 from swarmpy.manager.store.transaction import Transaction
@@ -35,6 +36,8 @@ class ApiStore(Protocol):
     def revision(self) -> int: ...
 
     def view(self) -> StoreView: ...
+
+    def overlay(self) -> PendingWritesView: ...
 
     def watch(self, *tables: Table[Any], since: int | None = None, service_id: str = "") -> Watch: ...
 

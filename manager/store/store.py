@@ -224,6 +224,10 @@ class Store:
             self._history.publish(commit, rows)
         self._wake.set()
 
+    def overlay(self) -> PendingWritesView:
+        """Return a view of the applied state that takes writes for a dry run. They are never proposed."""
+        return PendingWritesView(self._state)
+
     def snapshot(self) -> Snapshot:
         """Copy the applied state. The returned `Snapshot` can be encoded incrementally on any thread."""
         return Snapshot(self._state)

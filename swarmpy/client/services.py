@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
 from typing import TYPE_CHECKING, Final
@@ -16,13 +17,12 @@ from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
 from swarmpy.errors import Code, Problem, precondition
 from swarmpy.model import features
-from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.manual_scaling import check_manual_scaling
 from swarmpy.model.workload.service import RegistryAuth, Service, SourceRevision
-from swarmpy.rpc.convert import fill, from_proto, unpack
+from swarmpy.rpc.convert import fill, from_proto, pack, unpack
 from swarmpy.util.retry import retry
 
 if TYPE_CHECKING:
@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from swarmpy.client.task_access import TaskAccess, TaskConnection, TaskSession
     from swarmpy.compose.diff.versions import VersionDiff
     from swarmpy.model.deploys.history import HistoryEntry, StackRollbackStep
+    from swarmpy.model.deploys.stack_plan import DryRunResult, PlanRequest
     from swarmpy.model.networking.network import NetworkSpec
     from swarmpy.model.spec.config import ConfigSpec
     from swarmpy.model.spec.secret import SecretSpec
@@ -42,6 +43,8 @@ if TYPE_CHECKING:
 
 EVERY_SERVICE: Final = ServiceFilter()
 
+_PLAN_TIMEOUT_S: Final = 60.0
+"""The time that a plan gets beyond a normal call, since the managers query every node for the bind mounts."""
 CONNECT_WAIT_S: Final = 30.0
 
 _MODIFY_ATTEMPTS: Final = 4
@@ -410,19 +413,23 @@ class Services:
         warnings, notes = tuple(response.warnings), tuple(response.notes)
         return SpecCheck(refusals, stored, response.user, warnings, conflicts, response.data_image, notes)
 
-    async def check_routes(self, stack: str, specs: Sequence[ServiceSpec]) -> None:
-        """Raise FAILED_PRECONDITION if deploying a stack's specs, in this order, would exceed a limit on routes."""
-        request = pb.CheckSpecRequest(routes=pb.CheckSpecRequest.StackRoutes(stack=stack))
-        for spec in specs:
-            # Only these options count toward a limit, and the others can be large.
-            routes = (
-                RouteSpec(
-                    route.host, route.port, path=route.path, compress=route.compress, forward_auth=route.forward_auth
-                )
-                for route in spec.routes
+    async def plan(self, request: PlanRequest) -> DryRunResult:
+        """Return the managers' dry run of a stack's deploy. Nothing is changed.
+
+        Raises:
+            SwarmError: the stack exceeds a limit; PERMISSION_DENIED without the deployer role on the stack.
+        """
+        from swarmpy.model.deploys.stack_plan import DryRunResult
+
+        stack = pb.CheckSpecRequest.StackRoutes(stack=request.stack)
+        message = pb.CheckSpecRequest(routes=stack, plan=zlib.compress(pack(request), level=1))
+        response = await self._call(self._stub.CheckSpec, message, self._call.timeout_s + _PLAN_TIMEOUT_S)
+        if not response.plan:  # COMPAT(0.11.0)
+            raise precondition(
+                f"the swarm's managers run {features.LAST_RELEASE}, which cannot plan a stack for this client: deploy "
+                f"with swarmpy {features.LAST_RELEASE}, or first run `swarmpy swarm upgrade`"
             )
-            fill(request.routes.services.add(), ServiceSpec(name=spec.name, routes=tuple(routes)))
-        await self._call(self._stub.CheckSpec, request)
+        return unpack(response.plan, DryRunResult)
 
     async def unsaved_databases(self, stack: str) -> Sequence[UnsavedDatabase]:
         """Return the unacknowledged databases that a stack's tasks have written outside any volume (at most 1,000)."""

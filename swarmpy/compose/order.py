@@ -37,7 +37,7 @@ class StackService:
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
         source: the Git commit to record with a new version of the service.
-        sent_directories: what the leader is expected to record about the project's files in the service.
+        sent_directories: the project's files in the service, as the managers' plan has them.
     """
 
     short: str
@@ -56,7 +56,7 @@ class StackService:
 
     @property
     def mounted_spec(self) -> ServiceSpec:
-        """The spec with the volumes of its writable project directories. It is for predictions, and is never sent."""
+        """The spec with the volumes of its writable project directories. It is never sent."""
         task = with_sent_volumes(self.spec.task, self.spec.labels.get(STACK_LABEL, ""), self.sent_directories)
         return self.spec if task is self.spec.task else replace(self.spec, task=task)
 

@@ -86,7 +86,7 @@ def plan_deploy(
         by_service[task.service_id].append(task)
     steps = []
     for wanted_service in deploy_order(desired, by_name):
-        spec, deployed = _with_deployed_values(wanted_service, by_name), by_name.get(wanted_service.spec.name)
+        spec, deployed = with_deployed_values(wanted_service, by_name), by_name.get(wanted_service.spec.name)
         steps.append(plan_service(spec, deployed, by_service[deployed.id] if deployed else ()))
     for service in reversed(pruned):
         takers = [number for number, step in enumerate(steps) if step.spec and _takes_route(step.spec, service)]
@@ -149,7 +149,7 @@ def _after_route_takers(desired: Sequence[StackService], existing: Mapping[str, 
     return [replace(service, after=after[service.short]) for service in desired]
 
 
-def _with_deployed_values(desired: StackService, existing: Mapping[str, Service]) -> ServiceSpec:
+def with_deployed_values(desired: StackService, existing: Mapping[str, Service]) -> ServiceSpec:
     """Return the desired spec, keeping environment values that the Docker CLI parsed differently in an earlier deploy.
 
     swarmpy parses quotes and numbers differently. Otherwise a redeploy of the same file could change a value such as

@@ -1,4 +1,4 @@
-"""Client-side reports of what the managers would reject in a deploy: quota checks, and errors by file and line."""
+"""The problems of a deploy, by file and line."""
 
 from __future__ import annotations
 
@@ -13,12 +13,7 @@ from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.key_paths import node_at
 from swarmpy.compose.networks import StackNetwork, network_key
 from swarmpy.compose.order import StackService
-from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.errors import Code, Problem, SwarmError
-from swarmpy.model.access.users import Quota
-from swarmpy.model.cluster.node import Node
-from swarmpy.model.deploys.quota import CountedService, QuotaViolation, check_quota, counted
-from swarmpy.model.workload.service import Service
 
 Declaration: TypeAlias = StackService | StackNetwork | StackConfigOrSecret
 
@@ -58,19 +53,3 @@ def deploy_error(
         heading = f"{user} may not deploy stack {stack} without more permissions from an admin"
     message = "\n  ".join((f"{heading}, so nothing was changed:", *lines))
     return SwarmError(Code.PERMISSION_DENIED if refusals else Code.FAILED_PRECONDITION, message)
-
-
-def check_steps(
-    quota: Quota, steps: Sequence[DeployStep], existing: Sequence[Service], nodes: Sequence[Node]
-) -> Iterator[QuotaViolation]:
-    """Yield the quota violations of each deploy step, assuming that all earlier steps were applied."""
-    services = {service.name: counted(service) for service in existing}
-    for step in steps:
-        after = dict(services)
-        if step.action is DeployAction.REMOVE:
-            del after[step.name]
-        elif step.spec is not None and step.action is not DeployAction.KEEP:
-            current = services.get(step.name)
-            after[step.name] = CountedService(step.spec) if current is None else current.updated(step.spec)
-            yield from check_quota(quota, services, after, nodes)
-        services = after

@@ -23,7 +23,6 @@ from swarmpy.deploy.packing.bind_mounts import (
 )
 from swarmpy.deploy.packing.project_files import MountSource, Project
 from swarmpy.deploy.packing.uploads import UploadBuilder, ignored_files_note, upload_warnings, with_uploads
-from swarmpy.deploy.sent_directories import with_sent_directories
 from swarmpy.errors import SwarmError
 
 if TYPE_CHECKING:
@@ -77,6 +76,8 @@ async def _resolve_uploads(
             found.error(bind.node, bind.path, decision.error)
         elif decision.warning:
             notes.warn(bind.node, bind.path, decision.warning)
+        elif decision.note:
+            listener.warn_once(f"Note: {decision.note}")
     specs = {service.name: service.effective_spec for service in existing}
     builder = UploadBuilder(request.name, project, request.desired.services, found, specs, volumes)
     built = await asyncio.to_thread(builder.build, uploaded)
@@ -89,10 +90,7 @@ async def _resolve_uploads(
         listener.warn(f"Warning: {warning}")
     parts = {part.name: part for _, upload in built for part in upload.parts}
     data = [*request.data, *await with_stored_payloads(client, request.name, list(parts.values()), found)]
-    own = [(bind, upload) for bind, upload in built if bind.source not in volumes.volumes]
-    services = with_sent_directories(
-        [with_uploads(service, built) for service in request.desired.services], own, existing
-    )
+    services = [with_uploads(service, built) for service in request.desired.services]
     return replace(request, desired=replace(request.desired, services=services), data=data)
 
 

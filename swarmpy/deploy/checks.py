@@ -6,33 +6,24 @@ from collections.abc import Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from msgspec import msgpack
-
 from swarmpy.compose.blank_variables import refuse_filled_variables
 from swarmpy.compose.compose_defaults import reject_essential_keys
 from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
-from swarmpy.compose.plan import deploy_order
 from swarmpy.compose.protection import keep_protection
 from swarmpy.compose.refusals import deploy_error
 from swarmpy.compose.removals import find_removals, refuse_removals
-from swarmpy.compose.warning_format import format_warnings
+from swarmpy.compose.warning_format import format_warnings, join_words
 from swarmpy.deploy.adopt_compose.adopted_specs import apply_adoption
 from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
-from swarmpy.deploy.databases import without_second_writers
-from swarmpy.deploy.directories import locate_directories
 from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
-from swarmpy.deploy.sent_directories import find_refused_file_changes, with_mounted_specs
-from swarmpy.deploy.shared_volumes import check_shared_volumes, with_labels
 from swarmpy.deploy.state import list_stack_services
-from swarmpy.model import features
-from swarmpy.model.cluster.upgrade_path import has_upgrade_begun
-from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
+from swarmpy.model.deploys.stack_plan import Severity
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -56,57 +47,54 @@ async def check_stack(
         SwarmError: the stack cannot be deployed.
     """
     name, found = request.name, StackDiagnostics()
-    check_deploy_size(name, len(request.desired.services))
     existing = await list_stack_services(client, name)
     adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
         request = await apply_adoption(listener, request, adoption, existing, resolver)
     volumes = await plan_project_volumes(client, request, existing, cluster.feature_level)
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
-    request = await locate_directories(listener, client, request, existing)
-    request = without_second_writers(listener, request)
     if not request.take_over:
         await check_first_use(client, request, existing, adoption)
     reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
+    _mention_leftovers(listener, request, existing)
     review = await review_request(listener, client, request, existing, resolver)
-    is_upgrading = cluster.feature_level < features.DATA_RULES and has_upgrade_begun(await client.nodes.list())
-    review.errors += find_refused_file_changes(review.stack.services, existing, is_upgrading=is_upgrading)
-    review.errors += _check_misplaced_keys(request, existing)
-    review.errors += refuse_filled_variables(request.desired.services, existing)
-    review.errors += await refuse_new_protections(client, cluster, request.desired)
+    # Only the records of the project's files are kept. The plan after the build decides the specs and their labels.
+    pairs = zip(request.desired.services, review.stack.services, strict=True)
+    services = [replace(service, sent_directories=planned.sent_directories) for service, planned in pairs]
+    request = replace(request, desired=replace(request.desired, services=services))
+    errors = review.found[Severity.ERROR]
+    errors += _check_misplaced_keys(request, existing)
+    errors += refuse_filled_variables(request.desired.services, existing)
+    errors += await refuse_new_protections(client, cluster, request.desired)
+    for warning in format_warnings(review.found[Severity.WARNING]):  # `--strict` ignores these, which may be harmless
+        listener.warn(f"Warning: {warning}")
     # The managers refuse such a switch too, but cannot name the declaration that has caused it.
     await check_volumes(client, name, request.desired, existing)
     _raise_together(name, review, found)  # the remaining checks need specs that the managers accept
-    await _check_limits(client, request, review.stack.services, existing)
-    after = replace(review.stack, services=[*review.stack.services, *_left_out(request, existing)])
-    mounted = [replace(service, spec=service.mounted_spec) for service in after.services]
-    group_labels = await check_shared_volumes(listener, client, request, mounted, with_mounted_specs(existing), found)
-    notes = await check_discovery(client, with_labels(after, group_labels).services, existing, found)
+    found.extend(review.found[Severity.STRICT_WARNING])
+    notes = [*review.plan.notes, *volumes.notes]
+    notes += await check_discovery(client, [*review.stack.services, *_left_out(request, existing)], existing, found)
     # An adoption skips this check, because its plan has already used the addresses that Docker really assigned.
     if not existing and not request.take_over:
         notes += stale_address_warnings(request.desired, {}, (), cluster.spec)
-    for note in (*volumes.notes, *notes):
-        listener.warn(f"Note: {note}")
     if request.strict:
         found.make_strict()
     found.raise_if_any()
+    for note in dict.fromkeys(notes):
+        listener.warn(f"Note: {note}")
     for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
-    return replace(request, desired=with_labels(request.desired, group_labels))
+    return request
 
 
-async def _check_limits(
-    client: Client, request: DeployRequest, services: Sequence[StackService], existing: Sequence[Service]
-) -> None:
-    """Raise an error if the services exceed a limit together. The managers' dry run sees one service at a time."""
-    deployed = {service.name: service for service in existing}
-    check_deploy_names(request.name, [service.spec.name for service in services], [item.name for item in request.data])
-    size_bytes = sum(len(msgpack.encode(service.spec)) for service in services)
-    check_deploy_size(request.name, len(services), size_bytes)
-    routes = {service.name: service.spec.routes for service in existing}
-    has_new_routes = any(service.spec.routes not in ((), routes.get(service.spec.name)) for service in services)
-    if has_new_routes:
-        await client.services.check_routes(request.name, [service.spec for service in deploy_order(services, deployed)])
+def _mention_leftovers(listener: MessageListener, request: DeployRequest, existing: Sequence[Service]) -> None:
+    names = sorted({service.name for service in existing} - {service.spec.name for service in request.desired.services})
+    if names and not (request.prune or request.whole):
+        verb, pronoun = ("is", "it") if len(names) == 1 else ("are", "them")
+        listener.warn(
+            f"Note: {join_words(names)} {verb} not among the file's enabled services, and {verb} left running: add "
+            f"--prune to remove {pronoun}"
+        )
 
 
 def _check_misplaced_keys(request: DeployRequest, existing: Sequence[Service]) -> list[StackDiagnostic]:
@@ -122,9 +110,9 @@ def _raise_together(name: str, review: StackReview, found: StackDiagnostics) -> 
     # Drop a permission error at a file location that already has another error. This happens for a bind mount that
     # could not be replaced by an upload. Once that is fixed, the mount needs no permission.
     locations = {error.location for error in found.errors}
-    refusals = [refusal for refusal in review.refusals if refusal.location not in locations]
-    if refusals or review.errors:
-        raise deploy_error(review.user, name, refusals, [*review.errors, *found.errors])
+    refusals = [refusal for refusal in review.found[Severity.DENIAL] if refusal.location not in locations]
+    if (errors := review.found[Severity.ERROR]) or refusals:
+        raise deploy_error(review.plan.user, name, refusals, [*errors, *found.errors])
     found.raise_if_any()
 
 
@@ -133,7 +121,7 @@ def _left_out(request: DeployRequest, existing: Sequence[Service]) -> list[Stack
     chosen = {service.short for service in request.desired.services}
     deployed = {service.name: service for service in existing}
     return [
-        replace(service, spec=kept.spec, sent_directories=kept.sent_directories)
+        replace(service, spec=kept.spec)
         for service in request.whole
         if service.short not in chosen and (kept := deployed.get(service.spec.name))
     ]

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from swarmpy.compose.convert import ConvertedStack
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.model.cluster.cluster import Cluster
-    from swarmpy.model.spec.service_spec import ServiceSpec
 
 
 async def apply_compose_defaults(
@@ -31,8 +30,3 @@ async def apply_compose_defaults(
             spec = keep_legacy_volumes(spec, deployed)
         found.append(replace(service, spec=spec))
     return replace(stack, services=found)
-
-
-def new_service(cluster: Cluster, spec: ServiceSpec) -> Service:
-    """Return a service as the managers would create it, so that its omitted update settings can be predicted."""
-    return Service(id="", spec=spec, has_safe_defaults=cluster.spec.has_safe_defaults)

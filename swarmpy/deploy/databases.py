@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.compose.diff.diff import replaces_tasks
@@ -12,7 +11,6 @@ from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.compose.refusals import deploy_error, locate
 from swarmpy.deploy.packing.bind_mounts import abbreviate
 from swarmpy.errors import Problem, SwarmError
-from swarmpy.model.deploys.single_writers import one_writer_note, with_one_writer
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.storage.data_directory import DataDirectory, find_data_directory, find_problem, may_move_data
 from swarmpy.model.storage.engines import DATABASE_LABEL, official_postgres_base
@@ -26,7 +24,6 @@ if TYPE_CHECKING:
     from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
-    from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.storage.unsaved_files import UnsavedDatabase
     from swarmpy.model.workload.service import Service
@@ -131,13 +128,3 @@ class UnsavedDatabases:
             self._listener.warn_once(f"Note: it is unknown whether a database is outside a volume: {error.message}")
             return []
         return [database for database in databases if database.service in self._replaced]
-
-
-def without_second_writers(listener: MessageListener, request: DeployRequest) -> DeployRequest:
-    """Return the request with its databases' update settings as the managers will store them."""
-    services = []
-    for service in request.desired.services:
-        if (spec := with_one_writer(service.spec)) is not service.spec:
-            listener.warn(f"Note: {one_writer_note(spec)}")
-        services.append(replace(service, spec=spec))
-    return replace(request, desired=replace(request.desired, services=services))

@@ -12,7 +12,7 @@ import msgspec
 from swarmpy.compose.convert import ConvertedStack
 from swarmpy.compose.order import StackService
 from swarmpy.compose.refusals import locate
-from swarmpy.errors import Code, Problem, SwarmError, not_found
+from swarmpy.errors import Code, Problem, SwarmError
 from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.networking.network import ENCRYPTED, Network, NetworkSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
@@ -26,15 +26,10 @@ if TYPE_CHECKING:
 
 
 async def create_networks(listener: MessageListener, client: Client, desired: ConvertedStack) -> list[StackService]:
-    """Create missing networks and apply IPv6 settings. Return the services with network names replaced by IDs.
-
-    Raises:
-        SwarmError: NOT_FOUND if an external network does not exist. Nothing is created in that case.
-    """
+    """Create missing networks and apply IPv6 settings. Return the services with network names replaced by IDs."""
     if not desired.networks:
         return desired.services
     networks = await client.networks.list()
-    check_external(desired, networks)
     existing = {network.name: network for network in networks}
     ids: dict[str, str] = {}
     for network in desired.networks:
@@ -103,21 +98,6 @@ def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:
     """
     is_own = existing.spec.labels.get(STACK_LABEL) == spec.labels.get(STACK_LABEL)
     return is_own and spec.ipv6 != existing.spec.ipv6 and not (spec.ipv6 is None and existing.spec.ipv6)
-
-
-def check_external(desired: ConvertedStack, existing: Iterable[Network]) -> None:
-    """Check that all of the stack's external networks exist.
-
-    Raises:
-        SwarmError: NOT_FOUND if one is missing.
-    """
-    names = {network.name for network in existing}
-    for network in desired.networks:
-        if network.spec is None and network.name not in names:
-            raise not_found(
-                f"network {network.name} is declared as external but does not exist: create it first with `swarmpy "
-                f"network create {network.name}`"
-            )
 
 
 async def list_stack_networks(client: Client, stack: str) -> list[Network]:

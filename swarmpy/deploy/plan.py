@@ -10,36 +10,31 @@ from swarmpy.client.manager_check import require_current_managers
 from swarmpy.compose.diff.diff import diff_specs, replaces_tasks
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_deploy
 from swarmpy.compose.warning_format import join_words
-from swarmpy.deploy.admission import admit_stack
-from swarmpy.deploy.behavior import StackBehavior
 from swarmpy.deploy.changes import PlannedChange
 from swarmpy.deploy.checks import check_stack
-from swarmpy.deploy.compose_defaults import apply_compose_defaults
-from swarmpy.deploy.data import apply_data, list_data, unused_data, with_payloads
-from swarmpy.deploy.databases import UnsavedDatabases, carried_paths, check_data_directories
+from swarmpy.deploy.data import apply_data, list_data, unused_data
+from swarmpy.deploy.databases import UnsavedDatabases, carried_paths
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import (
     changes_ipv6,
     list_stack_networks,
     unused_networks,
-    with_network_ids,
 )
 from swarmpy.deploy.preparation import (
-    data_warnings,
-    drop_disallowed_settings,
-    keep_deployed_protection,
     report_removals,
 )
+from swarmpy.deploy.review import review_final
 from swarmpy.deploy.state import fetch_stack_state
+from swarmpy.deploy.table import table_rows
 from swarmpy.model.states import ModeKind, enum_name
 from swarmpy.model.workload.project_files import changed_directories
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
-    from swarmpy.compose.behavior import ServiceBehavior
     from swarmpy.compose.convert import ConvertedStack
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.deploys.stack_plan import ServiceBehavior
     from swarmpy.model.networking.network import Network
     from swarmpy.model.spec.service_spec import ServiceSpec
 
@@ -49,7 +44,7 @@ class StackPlan(NamedTuple):
 
     changes: Sequence[PlannedChange]
     steps: Sequence[DeployStep]
-    behaviors: Sequence[ServiceBehavior]
+    behaviors: Mapping[str, ServiceBehavior]
 
     def as_text(self) -> str:
         return "\n".join((*(line for change in self.changes for line in change.lines()), _summary(self.steps)))
@@ -58,7 +53,10 @@ class StackPlan(NamedTuple):
         return {
             "Changes": [change.as_document() for change in self.changes],
             "UpToDate": [step.name for step in self.steps if step.action is DeployAction.KEEP],
-            "Services": [behavior.as_document() for behavior in self.behaviors],
+            "Services": [
+                {"Name": name, "Data": behavior.data, "Failover": behavior.failover, "Update": behavior.update}
+                for name, behavior in self.behaviors.items()
+            ],
         }
 
 
@@ -78,20 +76,11 @@ async def plan_stack(
     with_images = await checked.images.provide(client, desired)
     existing, tasks = await fetch_stack_state(client, name)
     kept = KeptImages(listener, client, checked, resolver)
-    completed = await apply_compose_defaults(cluster, resolver, await kept.apply(with_images, existing), existing)
-    await check_data_directories(resolver, name, completed.services, existing)
-    completed = keep_deployed_protection(listener, completed, existing)
-    built = {short for image in desired.images for short in image.services if checked.images.build}
-    admitted = await admit_stack(
-        listener, client, name, completed, data, existing, resolver, prune=prune, unuploaded=built
-    )
-    networks = await client.networks.list()
-    ids = {network.name: network.id for network in networks}
-    planned = list(_network_changes(completed, networks))
-    allowed = await drop_disallowed_settings(listener, client, admitted)
-    payloads = await apply_data(listener, client, data, await list_data(client, data), (), planned)
-    joined = (with_network_ids(service, ids) for service in allowed.services)
-    services = await with_payloads(client, joined, data, payloads, existing)
+    stack = await kept.apply(with_images, existing)
+    review = await review_final(listener, client, cluster, checked, stack, existing, resolver)
+    services, networks = review.stack.services, await client.networks.list()
+    planned = list(_network_changes(desired, networks))
+    await apply_data(listener, client, data, await list_data(client, data), (), planned)
     removed = []
     if prune:
         removed = [
@@ -100,19 +89,19 @@ async def plan_stack(
         removed += sorted(await unused_data(client, checked))
     steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
     report_removals(listener, services, existing, prune=prune)
-    for warning in await data_warnings(client, steps):
-        listener.warn(f"Warning: {warning}")
+    for service_name, service in review.plan.services.items():
+        for warning in service.warnings:
+            listener.warn(f"Warning: {service_name}: {warning}")
     databases = UnsavedDatabases(listener, client, name)
     await databases.inspect_before(steps)
     databases.report_warnings()
-    behaviors = await StackBehavior(client, cluster, checked, resolver).predict(steps, existing)
     names = {network.id: network.name for network in networks}
     changes = [
         *planned,
         *(change for step in steps for change in _service_change(step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
-    return StackPlan(changes, steps, behaviors)
+    return StackPlan(changes, steps, table_rows(review.plan, services))
 
 
 def _network_changes(desired: ConvertedStack, networks: Sequence[Network]) -> Iterator[PlannedChange]:

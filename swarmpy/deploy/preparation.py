@@ -8,14 +8,12 @@ from typing import TYPE_CHECKING
 
 from swarmpy.compose.convert import ConvertedStack
 from swarmpy.compose.permissions import drop_forbidden_privileges
-from swarmpy.compose.plan import DeployAction, DeployStep
 from swarmpy.compose.protection import keep_protection
 from swarmpy.compose.removals import find_removals, find_stopped
 from swarmpy.compose.volume_switch import check_no_switch
 from swarmpy.compose.warning_format import join_words
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.placement.required_capabilities import needed_permissions
-from swarmpy.model.storage.mount_records import mounts_of
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -88,17 +86,3 @@ async def check_volumes(client: Client, name: str, desired: ConvertedStack, exis
         on_node = []  # this node runs no containers
     specs, deployed = [service.spec for service in desired.services], [service.spec for service in existing]
     check_no_switch(name, desired.ambiguous_volumes, specs, deployed, on_node)
-
-
-async def data_warnings(client: Client, steps: Sequence[DeployStep]) -> list[str]:
-    """Return the managers' warnings about what the steps of a deploy would mean for the services' data."""
-    warnings: list[str] = []
-    for step in steps:
-        if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
-            continue
-        if mounts_of(step.spec.task).written or (
-            step.service is not None and mounts_of(step.service.spec.task).written
-        ):
-            check = await client.services.check(step.spec)
-            warnings += (f"{step.name}: {warning}" for warning in check.warnings)
-    return warnings

@@ -129,8 +129,6 @@ class DeployRequest:
         ticket: marks when the deploy started. It is set only if it had to be taken before the secrets' commands ran.
         takes_new_images: the user has passed `--resolve-image always`.
         take_over: set by `--adopt`. It is called after the checks and the build, and before the first change.
-        directories: the bind mount sources that the checks have found to be directories on the nodes' own disks.
-        empty_directories: the writable directories in which no responding node has files.
     """
 
     name: str
@@ -156,8 +154,6 @@ class DeployRequest:
     takes_new_images: bool = False
     migration: MigrationOptions = MigrationOptions()
     take_over: Callable[[Client], Awaitable[None]] | None = None
-    directories: frozenset[str] = frozenset()
-    empty_directories: frozenset[str] = frozenset()
 
 
 async def read_request(

@@ -1,4 +1,4 @@
-"""The review of a stack before its build: the managers' dry run, the images, the placement and the dependencies."""
+"""The two plans of a deploy: before its build, with the client's own checks, and with the final images."""
 
 from __future__ import annotations
 
@@ -8,24 +8,29 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.compose.placement import impossible_constraints, unmet_placement
-from swarmpy.compose.refusals import deploy_error, locate
-from swarmpy.compose.renames import check_renames
+from swarmpy.compose.refusals import locate
 from swarmpy.compose.selection import check_dependencies
-from swarmpy.compose.warning_format import format_warnings, join_words
 from swarmpy.deploy.admission import StackReview, review_stack
+from swarmpy.deploy.compose_defaults import apply_compose_defaults
+from swarmpy.deploy.databases import check_data_directories
 from swarmpy.deploy.image_check import find_missing_images
 from swarmpy.deploy.images import has_placeholder
 from swarmpy.deploy.packing.platforms import check_runnable
+from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, resolve_images
+from swarmpy.deploy.table import find_image_volumes
 from swarmpy.errors import Problem, SwarmError
+from swarmpy.model.deploys.stack_plan import Severity
 from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
+    from swarmpy.compose.convert import ConvertedStack
     from swarmpy.compose.diagnostics import StackDiagnostic
     from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
     from swarmpy.deploy.listener import MessageListener
     from swarmpy.deploy.request import DeployRequest
+    from swarmpy.model.cluster.cluster import Cluster
     from swarmpy.model.cluster.node import Node
     from swarmpy.model.workload.service import Service
 
@@ -40,78 +45,50 @@ async def review_request(
     existing: Sequence[Service],
     resolver: ServiceImageResolver,
 ) -> StackReview:
-    """Return the problems of a deploy, and report its warnings.
-
-    `--strict` does not turn these warnings into errors, because suitable nodes may still join.
-    """
+    """Return the managers' plan, with the problems that the client finds among its errors and warnings."""
     expected = await request.images.expect(client, request.desired)
-    _check_renames(listener, request, expected.services, existing)
-    _mention_leftovers(listener, request, existing)
     with unwrap_exception_group():
         async with asyncio.TaskGroup() as group:
             is_plan = not request.images.upload
             lookups = group.create_task(find_missing_images(client, expected, existing, resolver, is_plan=is_plan))
-            offline = resolver.without_lookups()
-            review = await review_stack(
-                listener,
-                client,
-                request.name,
-                expected,
-                request.data,
-                existing,
-                offline,
-                prune=request.prune,
-                empty_directories=request.empty_directories,
-            )
-            nodes = await client.nodes.list()
+            services = await resolve_images(resolver.without_lookups(), expected.services, existing)
+            review = await review_stack(listener, client, request, replace(expected, services=services), existing, {})
+            nodes, errors = await client.nodes.list(), review.found[Severity.ERROR]
             found = [*_check_images(request, expected.services, nodes), *_check_placement(review, existing, nodes)]
             if request.whole:
                 found += check_dependencies(expected.services, request.whole, {service.name for service in existing})
-            review.errors += (diagnostic for diagnostic in found if not diagnostic.is_remark)
-            if review.errors or review.refusals:
+            for diagnostic in found:
+                review.found[Severity.WARNING if diagnostic.is_remark else Severity.ERROR].append(diagnostic)
+            if errors or review.found[Severity.DENIAL]:
                 await asyncio.wait([lookups], timeout=LOOKUP_GRACE_S)
                 lookups.cancel()
     if not lookups.cancelled():
-        review.errors += lookups.result()
-    for warning in format_warnings(diagnostic for diagnostic in found if diagnostic.is_remark):
-        listener.warn(f"Warning: {warning}")
-    for note in () if review.errors or review.refusals else dict.fromkeys(review.notes):
-        listener.warn(f"Note: {note}")
+        errors += lookups.result()
     return review
 
 
-def _check_renames(
+async def review_final(
     listener: MessageListener,
+    client: Client,
+    cluster: Cluster,
     request: DeployRequest,
-    chosen: Sequence[StackService],
+    stack: ConvertedStack,
     existing: Sequence[Service],
-) -> None:
-    """Raise an error for unsafe renames of services, and report the warnings about other renames.
+    resolver: ServiceImageResolver,
+) -> StackReview:
+    """Complete the specs of a stack that has its images, and return the plan that has the specs to submit.
 
-    This runs before the managers' dry run, which would report the same rename again, or only as a port conflict.
+    Raises:
+        SwarmError: with the file and line of every problem.
     """
-    declared, deployed = (
-        [service.spec for service in request.whole or chosen],
-        [service.effective_spec for service in existing],
-    )
-    empty = request.empty_directories
-    found = list(check_renames(chosen, declared, deployed, prune=request.prune, empty_directories=empty))
-    if errors := [diagnostic for diagnostic in found if not diagnostic.is_remark]:
-        raise deploy_error("", request.name, (), errors)
-    for warning in format_warnings(found):
-        listener.warn(f"Warning: {warning}")
-
-
-def _mention_leftovers(listener: MessageListener, request: DeployRequest, existing: Sequence[Service]) -> None:
-    wanted = {service.spec.name for service in request.desired.services}
-    if not (request.prune or request.whole) and (
-        names := sorted(service.name for service in existing if service.name not in wanted)
-    ):
-        verb, pronoun = ("is", "it") if len(names) == 1 else ("are", "them")
-        listener.warn(
-            f"Note: {join_words(names)} {verb} not among the file's enabled services, and {verb} left running: add "
-            f"--prune to remove {pronoun}"
-        )
+    completed = await apply_compose_defaults(cluster, resolver, stack, existing)
+    if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
+        await check_data_directories(resolver, request.name, completed.services, existing)
+    allowed = await drop_disallowed_settings(listener, client, keep_deployed_protection(listener, completed, existing))
+    image_volumes = {} if request.quiet else await find_image_volumes(resolver, allowed.services, existing)
+    review = await review_stack(listener, client, request, allowed, existing, image_volumes)
+    review.raise_errors(request.name)
+    return review
 
 
 def _check_images(

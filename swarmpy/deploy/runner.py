@@ -10,23 +10,24 @@ from swarmpy.client.manager_check import require_current_managers
 from swarmpy.compose.named_hosts import with_named_hosts
 from swarmpy.compose.order import all_dependencies
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_deploy
-from swarmpy.deploy.admission import admit_stack
-from swarmpy.deploy.behavior import StackBehavior, report_behaviors
+from swarmpy.deploy.admission import data_roots
 from swarmpy.deploy.checks import check_stack
-from swarmpy.deploy.compose_defaults import apply_compose_defaults
 from swarmpy.deploy.data import apply_data, list_data, unused_data, with_payloads
-from swarmpy.deploy.databases import UnsavedDatabases, check_data_directories
+from swarmpy.deploy.databases import UnsavedDatabases
 from swarmpy.deploy.follower import DeployFollower
 from swarmpy.deploy.kept_images import KeptImages
 from swarmpy.deploy.networks import create_networks, list_stack_networks, unused_networks
 from swarmpy.deploy.outcome import DeploySummary
 from swarmpy.deploy.packing.git import AUTHOR, SUBJECT, read_commit_field
-from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, report_removals
+from swarmpy.deploy.preparation import report_removals
 from swarmpy.deploy.report import DeployOrigin, DeployOutcome, conclude, repeat_unset_variables, report_next_runs
+from swarmpy.deploy.review import review_final
 from swarmpy.deploy.rollout.urls import await_released_ports
-from swarmpy.deploy.state import fetch_stack_state
+from swarmpy.deploy.state import fetch_stack_state, list_stack_services
+from swarmpy.deploy.table import report_table, table_rows
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.deploy_run import DesiredService, StackObject
+from swarmpy.model.deploys.stack_plan import PlanRequest
 from swarmpy.model.workload.run_once import runs_once
 
 if TYPE_CHECKING:
@@ -54,11 +55,7 @@ class DeployRunner:
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
         self._rotated: list[str] = []  # the secrets and configs that got new data
-
-    @cached_property
-    def _behavior(self) -> StackBehavior:
-        """Created on first use, since it needs the request that the checks return."""
-        return StackBehavior(self._client, self._cluster, self._request, self._resolver)
+        self._unread_images: set[str] = set()  # the services whose image's `VOLUME` paths no registry has given
 
     @cached_property
     def _databases(self) -> UnsavedDatabases:
@@ -78,8 +75,7 @@ class DeployRunner:
             with listener.console.cancel_on_sigterm():
                 outcome = await self._carry_out(ticket, built)
             if not request.detach:
-                if not request.quiet:
-                    report_behaviors(listener, request.name, await self._behavior.corrections())
+                await self._report_image_volumes()
                 if not outcome.awaits_user:
                     self._listener.activity = "checking the routes"
                     await await_released_ports(listener.console, client, request.name, self._existing)
@@ -170,15 +166,11 @@ class DeployRunner:
         listener, client, request, resolver = self._listener, self._client, self._request, self._resolver
         existing, tasks = await fetch_stack_state(client, request.name)
         kept = KeptImages(listener, client, request, resolver)
-        completed = await apply_compose_defaults(self._cluster, resolver, await kept.apply(built, existing), existing)
-        if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
-            await check_data_directories(resolver, request.name, completed.services, existing)
-        completed = keep_deployed_protection(listener, completed, existing)
-        admitted = await admit_stack(
-            listener, client, request.name, completed, request.data, existing, resolver, prune=request.prune
-        )
+        stack = await kept.apply(built, existing)
+        review = await review_final(listener, client, self._cluster, request, stack, existing, resolver)
+        self._unread_images = {name for name, paths in review.image_volumes.items() if paths is None}
         known = await list_data(client, request.data)
-        joined = await create_networks(listener, client, await drop_disallowed_settings(listener, client, admitted))
+        joined = await create_networks(listener, client, review.stack)
         own = {service.spec.name for service in (*joined, *(existing if request.whole else ()))}
         payloads = await apply_data(listener, client, request.data, known, sorted(own))
         declared = {(item.kind.noun, item.name) for item in request.data if not item.archive}
@@ -192,8 +184,20 @@ class DeployRunner:
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
         report_removals(listener, services, existing, prune=request.prune)
         await self._databases.inspect_before(self._steps)
-        if not request.quiet:
-            report_behaviors(listener, request.name, await self._behavior.changes(self._steps, existing))
+        rows = table_rows(review.plan, services).items()
+        report_table(
+            listener, request.name, {name: row for name, row in rows if review.plan.services[name].is_behavior_new}
+        )
+
+    async def _report_image_volumes(self) -> None:
+        """Report the rows of the services in whose images only the nodes have found `VOLUME` paths."""
+        client, stack = self._client, self._request.name
+        known = {service.name: service.image_volumes for service in self._existing}
+        stored = await list_stack_services(client, stack) if self._unread_images else ()
+        found = {service.name for service in stored if set(service.image_volumes) - set(known.get(service.name, ()))}
+        if names := sorted(found & self._unread_images):
+            request = PlanRequest(stack, data_roots=data_roots(self._request), image_volumes=dict.fromkeys(names, ()))
+            report_table(self._listener, stack, table_rows(await client.services.plan(request), self._services))
 
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
         """Make each service depend on the services whose host names it mentions. Skip this in a partial deploy."""

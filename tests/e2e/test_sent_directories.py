@@ -234,7 +234,8 @@ async def test_an_upgrade_and_its_rollback_keep_what_tasks_wrote(tmp_path, tmp_p
         await start_on(swarm.manager, last_release)
         web = {"volumes": ["./site:/www", "./app.cfg:/app.cfg"]}
         files, run = await project(swarm, tmp_path, {"web": web}, {"site/page": "1", "app.cfg": "default"})
-        await run(f"{DEPLOY} compose.yaml shop")
+        assert "first run `swarmpy swarm upgrade`" in await run(f"{DEPLOY} compose.yaml shop", status=1)
+        await run(f"{DEPLOY} compose.yaml shop", sources=last_release)
         (task,) = await swarm.running("shop_web", 1)
 
         async def is_held(expected):
@@ -250,7 +251,7 @@ async def test_an_upgrade_and_its_rollback_keep_what_tasks_wrote(tmp_path, tmp_p
 
         await start_on(swarm.manager, last_release)
         write_files(files, {"site/page": "2"})
-        await run(f"{DEPLOY} compose.yaml shop")
+        await run(f"{DEPLOY} compose.yaml shop", sources=last_release)
         (task,) = await swarm.running("shop_web", 1)
         assert shell(swarm, task, "cat /www/* /app.cfg") == "2asaved"
 

@@ -13,6 +13,7 @@ from pathlib import Path
 from scripts.cluster.command_line import reject_stack_traces
 from scripts.cluster.node import PROGRAM
 from scripts.cluster.polling import until
+from scripts.cluster.release import python_for
 from tests.support.images import busybox_image, write_layout_tar
 from tests.support.overlay_swarm import OverlaySwarm, load_images
 
@@ -39,9 +40,11 @@ async def laptop(swarm: OverlaySwarm, tmp_path: Path, *role: str) -> Callable[..
     (tmp_path / "laptop").mkdir()
     script = "mount -t tmpfs none laptop && mkdir laptop/shop && mount --bind files laptop/shop && cd laptop/shop"
 
-    async def run(line, status=0):
+    async def run(line, status=0, *, sources=None):
+        """With `sources`, run the CLI of that release."""
+        program = ("env", f"PYTHONPATH={sources}", python_for(sources), "-m", "swarmpy") if sources else (PROGRAM,)
         words = (*swarm.manager.location.nsenter, "unshare", "--mount", "sh", "-c", f'{script} && exec "$@"', "-")
-        command = (*words, str(PROGRAM), *shlex.split(line))
+        command = (*words, *map(str, program), *shlex.split(line))
         options = {"cwd": tmp_path, "env": environ, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
         done = await asyncio.to_thread(subprocess.run, command, text=True, timeout=60, check=False, **options)
         reject_stack_traces(done.stdout)

@@ -1438,6 +1438,9 @@ class CheckSpecRequest(_message.Message):
     ROUTES_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     EMPTY_DIRECTORIES_FIELD_NUMBER: _builtins.int
+    PLAN_FIELD_NUMBER: _builtins.int
+    plan: _builtins.bytes
+    """A whole stack to plan: a PlanRequest as MessagePack, compressed with zlib. `routes` then only names the stack."""
     @_builtins.property
     def service(self) -> _types_pb2.ServiceSpec: ...
     @_builtins.property
@@ -1468,10 +1471,11 @@ class CheckSpecRequest(_message.Message):
         routes: Global___CheckSpecRequest.StackRoutes | None = ...,
         replaced: _abc.Iterable[_builtins.str] | None = ...,
         empty_directories: _abc.Iterable[_builtins.str] | None = ...,
+        plan: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "replaced", b"replaced", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "plan", b"plan", "replaced", b"replaced", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config", "routes"]  # noqa: Y015
     _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
@@ -1511,10 +1515,13 @@ class CheckSpecResponse(_message.Message):
     CONFLICTS_FIELD_NUMBER: _builtins.int
     DATA_IMAGE_FIELD_NUMBER: _builtins.int
     NOTES_FIELD_NUMBER: _builtins.int
+    PLAN_FIELD_NUMBER: _builtins.int
     user: _builtins.str
     """the caller"""
     data_image: _builtins.str
     """for a new service, the image of its tag that last ran on the data it would find"""
+    plan: _builtins.bytes
+    """a DryRunResult as MessagePack"""
     @_builtins.property
     def refusals(self) -> _containers.RepeatedCompositeFieldContainer[Global___CheckSpecResponse.Refusal]: ...
     @_builtins.property
@@ -1543,10 +1550,11 @@ class CheckSpecResponse(_message.Message):
         conflicts: _abc.Iterable[Global___CheckSpecResponse.Refusal] | None = ...,
         data_image: _builtins.str = ...,
         notes: _abc.Iterable[_builtins.str] | None = ...,
+        plan: _builtins.bytes = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "data_image", b"data_image", "notes", b"notes", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["conflicts", b"conflicts", "data_image", b"data_image", "notes", b"notes", "plan", b"plan", "refusals", b"refusals", "service", b"service", "user", b"user", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -235,9 +235,9 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     from swarmpy.cli.console import PromptingConsole
     from swarmpy.cli.output.board import StatusBoard
     from swarmpy.compose.files.load import working_directory
-    from swarmpy.deploy.behavior import report_behaviors
     from swarmpy.deploy.plan import plan_stack
     from swarmpy.deploy.request import DeployOptions, read_request
+    from swarmpy.deploy.table import report_table
 
     progress = session.with_streams(session.err, session.err) if as_json else session
     # The status board is never started, so that a plan prints no periodic status lines.
@@ -253,7 +253,7 @@ def plan(session: Session, /, exit_code: bool, as_json: bool, show_values: bool,
     if as_json:
         show_json(session, found.as_document())
     else:
-        report_behaviors(board, options.name, found.behaviors)
+        report_table(board, options.name, found.behaviors)
         session.echo(found.as_text())
     return 0 if not found.changes else 1 if exit_code else 2
 

@@ -11,12 +11,14 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
-from swarmpy.compose.behavior import StackDirectories, describe_waiting
 from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.packing.project_volumes import looks_like_file
 from swarmpy.deploy.state import task_nodes
 from swarmpy.model import features
+from swarmpy.model.placement.colocation import common_nodes
+from swarmpy.model.placement.shared_volumes import SharingServices, gathering_mounts, sharing_services, writes_to
 from swarmpy.model.states import UpdateOrder
+from swarmpy.model.storage.mount_records import has_disposable_data
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -37,7 +39,7 @@ async def describe_affected_services(client: Client) -> list[str]:
     lines = []
     for service in sorted(affected, key=lambda service: service.name):
         stack = [other for other in services if other.stack == service.stack]
-        if losses := list(_losses(service, stack, nodes, StackDirectories(spread=spread))):
+        if losses := list(_losses(service, stack, nodes, is_spread=service.name in spread)):
             roots = sorted({found.root for found in _data_directories(service)})
             edit = f"add `:ro` to every mount of {join_words(roots)}"
             lines.append(f"  {service.name} loses {join_words(losses)}: if no task writes there, {edit}")
@@ -57,17 +59,27 @@ def _data_directories(service: Service) -> list[SentDirectory]:
     return [found for found in shared if not looks_like_file(found.path, found.target)]
 
 
-def _losses(
-    service: Service, stack: Sequence[Service], nodes: Collection[Node], directories: StackDirectories
-) -> Iterator[str]:
+def _losses(service: Service, stack: Sequence[Service], nodes: Collection[Node], *, is_spread: bool) -> Iterator[str]:
     old, new = _under_old_rules(service), _under_new_rules(service)
-    waited = describe_waiting(old, list(map(_under_old_rules, stack)), nodes, directories)
-    if not waited and describe_waiting(new, list(map(_under_new_rules, stack)), nodes, directories):
+    waited = _waits(old, list(map(_under_old_rules, stack)), nodes, is_spread=is_spread)
+    if not waited and _waits(new, list(map(_under_new_rules, stack)), nodes, is_spread=is_spread):
         yield "its failover"
     if service.spec.release.has_canary:
         yield "its canary for changes of those files"
     elif old.effective_spec.update.order is UpdateOrder.START_FIRST is not new.effective_spec.update.order:
         yield "its start-first updates"
+
+
+def _waits(service: Service, stack: Sequence[Service], nodes: Collection[Node], *, is_spread: bool) -> bool:
+    """Return whether a service waits for its node if that fails, judging by the volumes of its stack."""
+    spec, groups = service.effective_spec, sharing_services([other.effective_spec for other in stack])
+    group = next((group for group in groups if spec in group.specs), SharingServices((spec,), ()))
+    if len(common_nodes(group.specs, nodes)) <= 1:
+        return True
+    if not group.volumes:
+        return bool(service.holding_mounts() or (gathering_mounts(spec) and not is_spread))
+    writers = (member for member in group.specs if any(writes_to(member, volume) for volume in group.volumes))
+    return not all(map(has_disposable_data, writers))
 
 
 def _under_old_rules(service: Service) -> Service:

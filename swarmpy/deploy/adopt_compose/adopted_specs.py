@@ -17,7 +17,6 @@ from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.packing.bind_mounts import BindMount, bind_mounts
 from swarmpy.deploy.packing.project_files import printable
 from swarmpy.deploy.packing.project_volumes import with_mounts
-from swarmpy.deploy.shared_volumes import with_labels
 from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
@@ -104,6 +103,16 @@ def with_container_names(stack: ConvertedStack, adoption: Adoption, existing: Se
         return replace(service, spec=msgspec.structs.replace(spec, task=task))
 
     return replace(stack, services=list(map(named, stack.services)))
+
+
+def with_labels(stack: ConvertedStack, labels: Mapping[str, Mapping[str, str]]) -> ConvertedStack:
+    """Return the stack with more labels, given by service name."""
+
+    def labeled(service: StackService) -> StackService:
+        merged = {**service.spec.labels, **labels.get(service.spec.name, {})}
+        return replace(service, spec=msgspec.structs.replace(service.spec, labels=merged))
+
+    return replace(stack, services=list(map(labeled, stack.services)))
 
 
 def on_node(stack: ConvertedStack, node_id: str, where: Callable[[ServiceSpec], bool] = bool) -> ConvertedStack:

@@ -33,7 +33,6 @@ from swarmpy.deploy.entry import run_deploy
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.packing.bind_mounts import bind_mounts
 from swarmpy.deploy.packing.project_files import printable
-from swarmpy.deploy.shared_volumes import with_labels
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.access.users import Role, is_granted
@@ -222,7 +221,8 @@ class AdoptionRunner:
                     images[service.short] = replace(images[service.short], image=last)
         desired = adopted_specs.with_images(dataclasses.replace(request.desired, services=services), images)
         desired = adopted_specs.with_container_names(adopted_specs.on_node(desired, record.node_id), record, ())
-        desired = with_labels(desired, {service.spec.name: adoption_labels(service.spec) for service in services})
+        labels = {service.spec.name: adoption_labels(service.spec) for service in services}
+        desired = adopted_specs.with_labels(desired, labels)
         return dataclasses.replace(request, desired=desired, take_over=self._take_over)
 
     async def _provide_images(self, client: Client) -> None:

@@ -25,8 +25,8 @@ from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.key_paths import node_at
 from swarmpy.compose.order import StackService
 from swarmpy.compose.warning_format import join_words
-from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
+from swarmpy.model.placement.colocation import eligible_nodes
 from swarmpy.model.spec.payloads import archive_digest, mounted_files
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState
@@ -145,6 +145,7 @@ class MountDecision(NamedTuple):
 
     upload: bool = False
     may_upload: bool = False
+    note: str = ""
     warning: str = ""
     error: str = ""
 
@@ -217,7 +218,8 @@ def decide_host_path(
     if bind.source in locations.forbidden or census.failed or census.unknown or not census.lacking:
         return MountDecision()
     if census.having:
-        return _partly_missing(bind, census) if _is_global(spec) else MountDecision()
+        note = f"{bind.source} is only on {abbreviate(census.having)}, so the tasks that mount it run there"
+        return _partly_missing(bind, census) if _is_global(spec) else MountDecision(note=note)
     starts_now = spec.mode.schedule is None and (spec.mode.kind is not ModeKind.REPLICATED or spec.mode.replicas > 0)
     if may_appear or not starts_now or NodeCensus.take(bind.source, nodes, locations).having:
         return MountDecision(warning=f"cannot start yet: {bind.source} is not on {abbreviate(census.lacking)}")
@@ -253,10 +255,3 @@ def _partly_missing(bind: BindMount, census: NodeCensus) -> MountDecision:
 
 def _is_global(spec: ServiceSpec) -> bool:
     return spec.mode.kind in (ModeKind.GLOBAL, ModeKind.GLOBAL_JOB)
-
-
-def eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[Node]:
-    """Return the nodes on which a new task could start now or, if there are none, those on which it might later."""
-    rules = [constraints.parse(text) for text in spec.task.placement.constraints]
-    matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes
-    return [node for node in matching if node.is_ready and node.is_in_service] or matching

@@ -1,4 +1,4 @@
-"""The limits on the size of one deploy. The client checks them before its first change, and the managers again."""
+"""The limits on the size of one deploy. Its plan checks them before the first change, and the deploy again."""
 
 from __future__ import annotations
 

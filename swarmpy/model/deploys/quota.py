@@ -108,12 +108,6 @@ class CountedService(NamedTuple):
     replaced: ServiceSpec | None = None
     is_held: bool = False
 
-    def updated(self, spec: ServiceSpec) -> CountedService:
-        """Return how the service would count right after an update to `spec`."""
-        if spec.task == self.spec.task:
-            return self._replace(spec=spec)
-        return CountedService(spec, self.replaced or self.spec, _is_gated(spec))
-
 
 def counted(service: Service) -> CountedService:
     spec, previous = service.spec, service.previous_spec

@@ -53,6 +53,13 @@ def available_nodes(nodes: Iterable[Node]) -> list[Node]:
     return sorted((node for node in nodes if node.is_in_service), key=lambda node: node.name)
 
 
+def eligible_nodes(spec: ServiceSpec, nodes: Collection[Node]) -> Collection[Node]:
+    """Return the nodes on which a new task could start now or, if there are none, those on which it might later."""
+    rules = [constraints.parse(text) for text in spec.task.placement.constraints]
+    matching = [node for node in nodes if all(constraints.matches(rule, node) for rule in rules)] or nodes
+    return [node for node in matching if node.is_ready and node.is_in_service] or matching
+
+
 def common_nodes(specs: Sequence[ServiceSpec], nodes: Iterable[Node]) -> list[Node]:
     """Return the nodes on which each of the services may run."""
     return [node for node in nodes if all(can_run_on(spec, node) for spec in specs)]

@@ -11,8 +11,7 @@ from swarmpy.cli.session import Session
 from swarmpy.compose.configs_secrets import load_data
 from swarmpy.compose.convert import convert
 from swarmpy.compose.files.load import load
-from swarmpy.deploy.admission import admit_stack
-from swarmpy.deploy.image_resolver import ResolveImagePolicy, ServiceImageResolver
+from swarmpy.deploy.admission import review_stack
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code
 from swarmpy.manager.store.tables import NODES
@@ -81,19 +80,12 @@ def converted(text):
 
 async def admit(swarm, text, *allow, role=Role.DEPLOYER):
     user = await swarm.user(Grant(role, ("shop",), allow))
-    remote = SimpleNamespace(
-        has_node=False,
-        users=user.users,
-        nodes=user.nodes,
-        services=user.services,
-        networks=user.networks,
-        secrets=user.secrets,
-        configs=user.configs,
-    )
     session, desired = Session(out=io.StringIO(), err=io.StringIO(), environ={}), converted(text)
-    resolver = ServiceImageResolver(session, session.environ, remote, ResolveImagePolicy.NEVER, with_auth=False)
-    existing = await list_stack_services(user, "shop")
-    return await admit_stack(session, remote, "shop", desired, load_data(desired.data), existing, resolver, prune=False)
+    data, images = load_data(desired.data), SimpleNamespace(build=False, upload=True)
+    request = SimpleNamespace(name="shop", desired=desired, data=data, whole=(), prune=False, images=images)
+    review = await review_stack(session, user, request, desired, await list_stack_services(user, "shop"), {})
+    review.raise_errors("shop")
+    return review.stack
 
 
 async def test_every_refused_key_is_reported_with_its_file_and_line(swarm):

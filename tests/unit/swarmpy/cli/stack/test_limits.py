@@ -7,8 +7,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.deploys.deploy_run import DesiredService
+from swarmpy.model.deploys.stack_plan import PlanRequest
 from swarmpy.model.networking.route import RouteSpec
-from swarmpy.model.spec.service_spec import ServiceSpec
 from tests.support.deployers import service_spec
 from tests.support.users import grant
 
@@ -66,11 +66,16 @@ def routes(prefix, count):
 async def test_routes_that_a_deployer_cannot_see_count(project):
     await project.api.admin.services.create(replace(service_spec("bank_web"), routes=routes("a", 999)))
     deployer = await project.api.user(grant("deployer", "shop"))
-    await deployer.services.check_routes("shop", [ServiceSpec(name="shop_web", routes=routes("b", 1))])
+
+    async def plan(count):
+        spec = replace(service_spec("shop_web"), routes=routes("b", count))
+        return await deployer.services.plan(PlanRequest("shop", (DesiredService(spec),)))
+
+    await plan(1)
     with pytest.raises(SwarmError, match="at most 1000 routes"):
-        await deployer.services.check_routes("shop", [ServiceSpec(name="shop_web", routes=routes("b", 2))])
+        await plan(2)
     with pytest.raises(SwarmError, match="may not deploy stack bank"):
-        await deployer.services.check_routes("bank", [])
+        await deployer.services.plan(PlanRequest("bank"))
 
 
 async def test_the_commit_checks_the_routes_too(project):

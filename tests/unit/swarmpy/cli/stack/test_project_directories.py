@@ -134,7 +134,7 @@ async def test_a_subdirectory_of_a_writable_upload_shares_its_data(shop, state, 
     shop.write(".:/app", others=nginx(f"./var/media:/media{mode}"))
     commit_all(shop.root)
     out = await shop.run(f"{DEPLOY} --strict")
-    assert "waits for it (shares .)" in out and ":ro" not in out
+    assert "waits for it (shares the project directory)" in out and ":ro" not in out
     assert "Warning" not in out and "./var/media has no files to send, so it has what tasks write" in out
     assert (roots(shop), roots(shop, "shop_nginx"), shop.mounts()) == ({"/app": "."}, {"/media": "."}, {})
     assert len(labels(shop, GROUP_LABEL) - {None}) == 1

@@ -247,6 +247,7 @@ async def test_a_deployer_learns_only_of_stacks_that_it_may_see(project):
     write(project, db=DB)
     await project.deploy("store")
     spec = project.specs["store_db"]
+    spec = replace(spec, task=replace(spec.task, networks=()))  # a refused spec gets no notes
     await project.run("stack rm store")
     for stacks, count in ((("shop", "store"), 1), (("store",), 0)):
         client = await project.api.user(grant("deployer", *stacks))

@@ -31,8 +31,9 @@ def pinned(name, mount, node):
     return f"{name}: {{image: {name}, volumes: ['{mount}'], deploy: {{placement: {{constraints: [node.id=={node}]}}}}}}"
 
 
-async def claim(shop, name, source, node="a"):
-    row = VolumeClaim(claim_id(name, 1, node, source), name, 1, source, node, node, is_local=source.startswith("/"))
+async def claim(shop, name, source, node="a", slot=1):
+    is_local = source.startswith("/")
+    row = VolumeClaim(claim_id(name, slot, node, source), name, slot, source, node, node, is_local=is_local)
     await put(shop.api.store, VOLUME_CLAIMS, row)
 
 
@@ -45,6 +46,8 @@ async def test_the_plan_says_what_gathered_replicas_mean_for_failover(shop, sour
     assert "Warning" not in await shop.run(f"{DEPLOY} --strict")
     assert "Note" not in await shop.run(DEPLOY)
     await run_on(shop, "shop_web", "ab")
+    for slot, node in enumerate("ab", 1):
+        await claim(shop, "shop_web", shown, node, slot)
     assert "moves without its local data" in await shop.run(PLAN)
 
 
@@ -132,6 +135,7 @@ async def test_the_managers_refuse_to_gather_running_replicas_for_any_client(sho
 async def test_the_plan_says_that_a_service_follows_another_stacks_data(shop):
     await prepare(shop)
     await shop.run(f"{CREATE} --name blog_app --label {STACK_LABEL}=blog --mount type=bind,src=/srv/up,dst=/a app")
+    await claim(shop, "blog_app", "/srv/up")
     write(shop, "web: {image: web, volumes: ['/srv/up:/a:ro']}")
     assert "waits for it (follows /srv/up)" in await shop.run(f"{PLAN} --strict", status=2)
 

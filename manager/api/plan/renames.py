@@ -1,59 +1,58 @@
-"""Checks for a deploy that renames a service, so that a new service replaces a deployed one. No I/O.
+"""Checks for a deploy that renames a service, so that a new service replaces a deployed one. Pure.
 
-The managers check the problems that a single spec reveals: see `manager/api/rename_checks.py`.
+These need the whole stack file. `manager/api/rename_checks.py` has the problems that a single spec reveals.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import replace
+from itertools import product
+from typing import Final
 
-from swarmpy.compose.diagnostics import StackDiagnostic
-from swarmpy.compose.order import StackService
-from swarmpy.compose.refusals import locate
-from swarmpy.errors import Problem
 from swarmpy.model.deploys import renames
 from swarmpy.model.deploys.replaced_mounts import keeping_edit, replaced_mounts
+from swarmpy.model.deploys.stack_plan import Finding, PlanRequest, Severity
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mount_records import describe_mount
 from swarmpy.model.storage.volume_claim import source_label
+from swarmpy.model.workload.service import Service
+
+_MOUNTS: Final = "task.container.mounts"
 
 
-def check_renames(
-    chosen: Sequence[StackService],
-    declared: Collection[ServiceSpec],
-    deployed: Collection[ServiceSpec],
-    *,
-    prune: bool,
-    empty_directories: Collection[str] = (),
-) -> Iterator[StackDiagnostic]:
-    """Yield an error or a warning for each renamed service that would run beside the old service, or lack its data.
+def find_renames(
+    request: PlanRequest, chosen: Sequence[ServiceSpec], deployed: Sequence[Service], empty_directories: Collection[str]
+) -> list[Finding]:
+    """Return an error or a warning for each renamed service that would run beside the old service, or lack its data.
 
     Args:
         chosen: the services to deploy.
-        declared: all services of the files.
         empty_directories: the paths in which no node has files.
     """
-    declared_names, deployed_names = {spec.name for spec in declared}, {spec.name for spec in deployed}
-    leftovers = [spec for spec in deployed if spec.name not in declared_names]
+    declared, prune = [*(desired.spec for desired in request.services), *request.unchosen], request.prune
+    declared_names, deployed_names = {spec.name for spec in declared}, {service.name for service in deployed}
+    leftovers = [service.effective_spec for service in deployed if service.name not in declared_names]
     # Several files can each deploy part of one stack, so a deployed service that this file lacks may come from another
     # file. Assume that it came from this file only with `prune`, or if this file declares some other deployed service.
     is_same_file = prune or not declared_names.isdisjoint(deployed_names)
+    severity, findings = Severity.ERROR if is_same_file else Severity.WARNING, []
     added = [spec for spec in declared if spec.name not in deployed_names]  # any of these may be the renamed service
-    for service in (service for service in chosen if service.spec.name not in deployed_names):
-        for old in leftovers:
-            if not prune and renames.may_be_second_copy(old, service.spec):
-                found = locate(service, [Problem("task.container.image", _second_copy(old))])
-                yield from (replace(diagnostic, is_remark=not is_same_file) for diagnostic in found)
-            for mount in () if prune else renames.contested_mounts(old, service.spec):
-                is_rename = renames.is_taken_over(mount, old, service.spec, is_same_file=is_same_file)
-                if is_rename or describe_mount(mount).volume:
-                    yield from _located(service, _two_writers(old, mount), is_remark=not is_rename)
-            for mount in _replaced_data(old, service.spec, empty_directories):
-                if not any(_has_source(other, mount) for other in added if other.name != service.spec.name):
-                    yield from _located(service, _empty_start(old, mount), is_remark=not is_same_file)
+    for new, old in product((spec for spec in chosen if spec.name not in deployed_names), leftovers):
+        if not prune and renames.may_be_second_copy(old, new):
+            findings.append(Finding(severity, new.name, _second_copy(old), "task.container.image"))
+        for mount in () if prune else renames.contested_mounts(old, new):
+            if renames.is_taken_over(mount, old, new, is_same_file=is_same_file):
+                findings.append(Finding(Severity.ERROR, new.name, _two_writers(old, mount), _MOUNTS))
+            elif describe_mount(mount).volume:
+                findings.append(Finding(Severity.WARNING, new.name, _two_writers(old, mount), _MOUNTS))
+        findings += (
+            Finding(severity, new.name, _empty_start(old, mount), _MOUNTS)
+            for mount in _replaced_data(old, new, empty_directories)
+            if not any(_has_source(other, mount) for other in added if other.name != new.name)
+        )
+    return findings
 
 
 def _replaced_data(old: ServiceSpec, new: ServiceSpec, empty_directories: Collection[str]) -> Iterator[Mount]:
@@ -94,11 +93,4 @@ def _empty_start(old: ServiceSpec, mount: Mount) -> str:
         f"{mount.target} would start empty, while service {old.name} has its data in {source_label(mount.source)}: "
         f"if that service was renamed, {keeping_edit(old.labels[STACK_LABEL], mount)}, and deploy with --prune; to "
         f"start empty, run `swarmpy service rm {old.name}` first"
-    )
-
-
-def _located(service: StackService, message: str, *, is_remark: bool) -> Iterator[StackDiagnostic]:
-    return (
-        replace(diagnostic, is_remark=is_remark)
-        for diagnostic in locate(service, [Problem("task.container.mounts", message)])
     )

@@ -1,0 +1,103 @@
+"""The writes of a deploy, made on an overlay of the store that is then discarded."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
+from itertools import count
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from swarmpy.compose.plan import without_ports
+from swarmpy.manager.access.admission import check_changes
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.quotas import quota_violations
+from swarmpy.manager.api.payloads import encrypt_if_secret
+from swarmpy.manager.api.service_writes import WriteOptions, create_service, remove_service, update_service
+from swarmpy.manager.deploys.results import find_service
+from swarmpy.manager.store.limits import StoreLimits
+from swarmpy.manager.store.overlay import PendingWritesView
+from swarmpy.manager.store.tables import NETWORKS, PAYLOADS, SERVICES, SWARM_IMAGES, Table
+from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
+from swarmpy.model.deploys.quota import QuotaViolation
+from swarmpy.model.spec.payloads import Payload
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.swarm_image import SwarmImage
+from swarmpy.model.workload.route_claims import conflicting_services
+from swarmpy.model.workload.service import Service
+
+_DEPLOY_ID: Final = "plan"
+
+
+class TrialWrites:
+    """Makes a deploy's writes for the current caller. `view` shows them on top of the store's present rows."""
+
+    def __init__(self, overlay: PendingWritesView, stack: str, now_s: float) -> None:
+        self.view, self._stack, self._now_s = overlay, stack, now_s
+        self._ids = (f"planned{number}" for number in count())
+
+    def store_object(self, table: Table[Any], spec: Any) -> None:
+        """Create a network, secret or config, or update a secret or config. Without data, only its labels change."""
+        with self._transaction() as tx:
+            row = next(iter(tx.find(table, "name", spec.name)), None)
+            if row is None:
+                tx.create(table, encrypt_if_secret(tx, table.row(id=next(self._ids), spec=spec), os.urandom))
+            elif table is not NETWORKS and spec.data:
+                if tx.get(PAYLOADS, row.payload) is None:
+                    tx.create(PAYLOADS, Payload(id=row.payload, data=row.spec.data))
+                tx.update(table, encrypt_if_secret(tx, replace(row, spec=spec, number=row.number + 1), os.urandom))
+            else:
+                tx.update(table, replace(row, spec=replace(row.spec, labels=spec.labels)))
+
+    def store_images(self, references: Collection[str]) -> None:
+        for reference in references:
+            self.put(SWARM_IMAGES, SwarmImage(id=reference, stack=self._stack, pushed_at=1.0))
+
+    def remove_service(self, name: str) -> None:
+        with self._transaction() as tx:
+            if service := find_service(tx, self._stack, name):
+                remove_service(tx, service, _DEPLOY_ID, self._now_s)
+
+    def store_service(self, spec: ServiceSpec, later: Sequence[Service]) -> list[QuotaViolation]:
+        """Create or update a service, and return how that exceeds the caller's quota.
+
+        Args:
+            later: the services that the deploy has yet to update. They give up the ports and routes that `spec` needs.
+
+        Raises:
+            SwarmError: the deploy's own write would be refused. Nothing is written.
+        """
+        caller, ports = current_caller(), [port for port in spec.endpoint.ports if port.published]
+        options = WriteOptions(deploy_id=_DEPLOY_ID)
+        with self._transaction() as tx:
+            for holder in later if ports else ():
+                if released := without_ports(holder.spec, ports):
+                    update_service(tx, holder, released, options, self._now_s)
+            options = options._replace(take_routes=bool(spec.routes and conflicting_services(spec, later)))
+            if service := find_service(tx, self._stack, spec.name):
+                update_service(tx, service, spec, options, self._now_s)
+            else:
+                create_service(tx, next(self._ids), spec, options, self._now_s)
+            if caller.is_admin:
+                return []
+            check_changes(tx, caller, tx.changes())
+            return list(quota_violations(tx, caller, tx.changes()))
+
+    def put(self, table: Table[Any], row: Any) -> None:
+        """Store a row without any check, as a control loop or a node's report would."""
+        self.view.write(table, row.id, row, self.view.revision)
+
+    def relabel(self, service: Service, labels: dict[str, str]) -> None:
+        self.put(SERVICES, replace(service, spec=replace(service.spec, labels=service.spec.labels | labels)))
+
+    @contextmanager
+    def _transaction(self) -> Iterator[Transaction]:
+        tx = OverlayTransaction(self.view, StoreLimits())
+        try:
+            yield tx
+        except BaseException:
+            tx.rollback()
+            raise
+        self.view.revision = tx.revision
