@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from functools import partial
+from typing import Final, TypeAlias
 
 from msgspec.structs import replace
 
@@ -49,15 +50,25 @@ from swarmpy.model.workload.task import Task
 from swarmpy.security.sealing import unseal
 from swarmpy.util.archive.file_tree import is_directory_archive
 
+_BATCH_SIZE: Final = 20
+"""How many services share one scan of their stack. Each may change a few rows, and the event loop runs in between."""
+StackFiles: TypeAlias = Sequence[tuple[Service, MountedFiles]]
+
 
 def record_sent_directories(
-    tx: Transaction, service: Service, reports: Mapping[str, VolumeReport] | None = None, *, is_rollback: bool = False
+    tx: Transaction,
+    service: Service,
+    reports: Mapping[str, VolumeReport] | None = None,
+    *,
+    is_rollback: bool = False,
+    stack_files: StackFiles | None = None,
 ) -> Service:
     """Update the sent directories of a service's versions in use, and return the service for the caller to store.
 
     Args:
         reports: the volumes of the connected nodes, by node id.
         is_rollback: the current version is new, and restores an earlier one.
+        stack_files: the result of `_stack_files`, if the caller has it.
     """
     if not service.sent_directories and not archives(service.spec.task.container):
         return service
@@ -69,7 +80,7 @@ def record_sent_directories(
     for version in filter(None, (tx.get(SERVICE_VERSIONS, version_id(service.id, number)) for number in numbers)):
         described = tuple(_describe(tx, service, version, is_rollback=is_rollback))
         if version.number == service.spec_version:
-            merged = _files_to_merge(tx, service, list(mounted_files_of(version.task, described)))
+            merged = _files_to_merge(tx, service, list(mounted_files_of(version.task, described)), stack_files)
         if cluster_level(tx) >= features.DATA_RULES:  # COMPAT(0.11.0)
             described = tuple(_with_outdated(version.task, directory, merged) for directory in described)
         were_outdated = {directory.target for directory in version.sent_directories if directory.is_outdated}
@@ -89,16 +100,28 @@ def record_sent_directories(
     return replace(service, sent_directories=recorded, stale_tasks=tuple(sorted(stale)))
 
 
-def _stack_services(view: StoreView, service: Service) -> Iterator[Service]:
-    return (other for other in view.find(SERVICES, "stack", service.stack) if other.stack == service.stack)
+def _stack_services(view: StoreView, stack: str) -> Iterator[Service]:
+    return (service for service in view.find(SERVICES, "stack", stack) if service.stack == stack)
 
 
-def other_files(view: StoreView, service: Service) -> Iterator[tuple[Service, MountedFiles]]:
-    """Yield the stack's other services with the files that they keep in its volumes."""
-    for other in _stack_services(view, service):
-        for files in mounted_files_of(other.spec.task, other.sent_directories):
-            if other.id != service.id and not is_helper(other.name):
-                yield other, _ranked(view, other, files)
+def _has_root(service: Service) -> bool:
+    return any(directory.root for directory in service.sent_directories)
+
+
+def _stack_files(view: StoreView, stack: str) -> StackFiles:
+    """Return a stack's services with the files that they keep in its volumes."""
+    return [
+        (service, _ranked(view, service, files))
+        for service in _stack_services(view, stack)
+        if _has_root(service) and not is_helper(service.name)
+        for files in mounted_files_of(service.spec.task, service.sent_directories)
+    ]
+
+
+def other_files(view: StoreView, service: Service, stack_files: StackFiles | None = None) -> StackFiles:
+    """Return the `_stack_files` of the other services in a service's stack."""
+    stack_files = _stack_files(view, service.stack) if stack_files is None else stack_files
+    return [(other, files) for other, files in stack_files if other.id != service.id]
 
 
 def _ranked(view: StoreView, service: Service, files: MountedFiles) -> MountedFiles:
@@ -113,9 +136,11 @@ def _ranked(view: StoreView, service: Service, files: MountedFiles) -> MountedFi
     return files._replace(directory=replace(files.directory, deploy=0, is_undone=True))
 
 
-def _files_to_merge(view: StoreView, service: Service, current: Sequence[MountedFiles]) -> list[MountedFiles]:
+def _files_to_merge(
+    view: StoreView, service: Service, current: Sequence[MountedFiles], stack_files: StackFiles | None
+) -> list[MountedFiles]:
     """Return those files of a service's current version that its volumes are meant to have."""
-    others = [files for _, files in other_files(view, service)] if current else []
+    others = [files for _, files in other_files(view, service, stack_files)] if current else []
     return [files for files in current if not any(map(_ranked(view, service, files).yields_to, others))]
 
 
@@ -130,7 +155,7 @@ def _has_merged_nothing(view: StoreView, service: Service) -> bool:
     latest = _deploy_number(view, service)
     tasks = [
         task
-        for other in _stack_services(view, service)
+        for other in _stack_services(view, service.stack)
         for task in view.find(TASKS, "service_id", other.id)
         if (version := view.get(SERVICE_VERSIONS, task.service_version_id))
         and any(found.deploy == latest and not found.is_undone for found in version.sent_directories)
@@ -163,7 +188,7 @@ def _describe(
             path = "/".join(filter(None, (root, mount.options.get("subpath"))))
             directory = replace(directory, path=path, root=root, data_volume=mount.source)
         elif not directory.root and service.stack:
-            stack = (found for other in _stack_services(view, service) for found in other.sent_directories)
+            stack = (found for other in _stack_services(view, service.stack) for found in other.sent_directories)
             directory = with_root(directory, labels.get(ROOT_LABEL, ""), service.sent_directories, stack)
         if target not in known and directory.root and cluster_level(view) >= features.DATA_RULES:  # COMPAT(0.11.0)
             directory = _with_deploy(view, service, version, directory, is_rollback=is_rollback)
@@ -261,7 +286,8 @@ class SentDirectoryRecorder:
 
     def __init__(self, store: Store, reports: Mapping[str, VolumeReport]) -> None:
         self._store, self._reports = store, reports
-        self._service_ids: set[str] = set()
+        self._queued: dict[str, set[str]] = {}  # the ids of the services to record, by stack
+        self._ranks: dict[str, object] = {}  # by stack, the `_ranks` with which its services were last queued
         self._has_work = asyncio.Event()
 
     def handle_report(self, before: VolumeReport | None, report: VolumeReport) -> None:
@@ -275,8 +301,9 @@ class SentDirectoryRecorder:
             while True:
                 await self._has_work.wait()
                 self._has_work.clear()
-                while self._service_ids:
-                    await self._store.update(partial(self._record, self._service_ids.pop()))
+                while self._queued:
+                    await self._store.update(self._record_batch)
+                    await asyncio.sleep(0)  # a transaction without changes does not yield
 
     async def _handle_commits(self, watch: Watch) -> None:
         self._queue_all()
@@ -286,33 +313,50 @@ class SentDirectoryRecorder:
     def _handle_commit(self, commit: Commit) -> None:
         if any(commit.changes_to(CLUSTERS)) or any(change.after is None for change in commit.changes_to(NODES)):
             self._queue_all()
-        stacks = set[str]()
         for change in commit.changes_to(SERVICES):
-            before, after = (service.sent_directories if service else () for service in (change.before, change.after))
-            if after:
-                self._queue(change.id)
-            if before != after and any(directory.root for directory in (*before, *after)):
-                stacks.update(service.stack for service in (change.before, change.after) if service)
+            for service in (change.before, change.after):
+                if service is not None and service.sent_directories:
+                    self._queue(service.stack, service.id)
         for deploy in commit.changes_to(STACK_DEPLOYS):
-            if deploy.after is not None and (deploy.before is None or _fate(deploy.before) != _fate(deploy.after)):
-                stacks.add(deploy.after.stack)
-        for service in (service for stack in stacks for service in self._store.view().find(SERVICES, "stack", stack)):
-            if any(directory.root for directory in service.sent_directories):
-                self._queue(service.id)
+            if deploy.after is None or (deploy.before is not None and _fate(deploy.before) == _fate(deploy.after)):
+                continue
+            if self._ranks.pop(deploy.after.stack, None):  # so that all its services are queued, its jobs too
+                self._queue(deploy.after.stack)
 
     def _queue_all(self) -> None:
         for service in self._store.view().all(SERVICES):
             if archives(service.spec.task.container):
-                self._queue(service.id)
+                self._queue(service.stack, service.id)
 
-    def _queue(self, service_id: str) -> None:
-        self._service_ids.add(service_id)
+    def _queue(self, stack: str, *service_ids: str) -> None:
+        self._queued.setdefault(stack, set()).update(service_ids)
         self._has_work.set()
 
-    def _record(self, service_id: str, tx: Transaction) -> None:
-        service = tx.get(SERVICES, service_id)
-        if service is not None and (recorded := record_sent_directories(tx, service, self._reports)) != service:
-            tx.update(SERVICES, recorded)
+    def _record_batch(self, tx: Transaction) -> None:
+        """Record some services of the stack that has waited longest. If its `_ranks` have changed, queue them all."""
+        stack = next(iter(self._queued))
+        service_ids, stack_files = self._queued.pop(stack), _stack_files(tx, stack)
+        ranks = _ranks(stack_files)
+        if ranks != self._ranks.pop(stack, {}):
+            service_ids.update(service.id for service in _stack_services(tx, stack) if _has_root(service))
+        if ranks:
+            self._ranks[stack] = ranks
+        for _ in range(min(len(service_ids), _BATCH_SIZE)):
+            if not tx.is_full and (service := tx.get(SERVICES, service_ids.pop())) is not None:
+                recorded = record_sent_directories(tx, service, self._reports, stack_files=stack_files)
+                if recorded != service:
+                    tx.update(SERVICES, recorded)
+        if service_ids:
+            self._queued[stack] = service_ids
+
+
+def _ranks(stack_files: StackFiles) -> dict[object, bool]:
+    """Return all that one service's record depends on in the others: each set of files, and whether several have it."""
+    counts = Counter(
+        (archive, payloads, found.path, found.root, found.read_only, found.deploy, found.is_undone)
+        for _, (found, archive, payloads) in stack_files
+    )
+    return {files: count > 1 for files, count in counts.items()}
 
 
 def _fate(deploy: StackDeploy) -> object:
