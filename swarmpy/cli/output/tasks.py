@@ -136,7 +136,7 @@ class TaskListing:
         if service is None or node is None or not task.is_wanted:
             return ""
         if node.is_down:
-            if not (task.slot and (mounts := service.mounts.local)):
+            if not (task.slot and (mounts := service.mounts.followed)):
                 return f"node {node.name} is down"
             reason = f"waits for node {node.name}, which has its data: the node is down"
             if service.spec.backup is not None:
