@@ -10,7 +10,7 @@ import errno
 import itertools
 import os
 from collections.abc import Callable, Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final, NamedTuple, TypeAlias
 
@@ -25,6 +25,7 @@ The descriptor and the entry's methods are valid only until the next step.
 MAX_DEPTH: Final = 2048
 """The maximum depth of a walk. No path that fits in PATH_MAX is deeper. Each level keeps two descriptors open."""
 _SORTED_NAMES: Final = 1000
+_NO_ATIME: Final[int] = getattr(os, "O_NOATIME", 0)  # clients also run on macOS, which lacks it
 
 
 class _Level(NamedTuple):
@@ -53,22 +54,9 @@ def ignore_error(_path: Path, _error: OSError) -> None:
 def open_keeping_atime(path: Path | str, flags: int, dir_fd: int | None = None) -> int:
     """Open a file as `os.open` does, but so that reading it causes no write. This also serves as `open`'s `opener`."""
     try:
-        return os.open(path, flags | os.O_NOATIME, dir_fd=dir_fd)
+        return os.open(path, flags | _NO_ATIME, dir_fd=dir_fd)
     except PermissionError:  # only root and the owner may use that flag
         return os.open(path, flags, dir_fd=dir_fd)
-
-
-@contextmanager
-def pinned(name: Path | str, parent: int | None = None) -> Iterator[tuple[Path, os.stat_result]]:
-    """Yield a path that keeps naming the same file, whatever happens to `name`, and the file's status.
-
-    The file is not opened, so the caller can first check that a task has not put a device in its place.
-    """
-    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
-    try:
-        yield Path(f"/proc/self/fd/{descriptor}"), os.fstat(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def is_empty_directory(directory: Path | int) -> bool:

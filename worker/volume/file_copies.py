@@ -9,14 +9,14 @@ import os
 import re
 import stat
 import subprocess
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from swarmpy.model.storage.engines import SQLITE_HEADER
-from swarmpy.util.trees import open_keeping_atime, pinned
+from swarmpy.util.trees import open_keeping_atime
 
 DATA: Final = "_data"
 """The name of the directory that every backup of files has at its top."""
@@ -29,6 +29,19 @@ _MAX_SPLIT_ENTRIES: Final = 2000
 _DIRECTORIES_PER_SCAN: Final = 8
 _MAX_PRUNED: Final = 20
 _SELINUX: Final = "security.selinux"
+
+
+@contextlib.contextmanager
+def pinned(name: Path | str, parent: int | None = None) -> Iterator[tuple[Path, os.stat_result]]:
+    """Yield a path that keeps naming the same file, whatever happens to `name`, and the file's status.
+
+    The file is not opened, so the caller can first check that a task has not put a device in its place.
+    """
+    descriptor = os.open(name, os.O_PATH | os.O_NOFOLLOW, dir_fd=parent)
+    try:
+        yield Path(f"/proc/self/fd/{descriptor}"), os.fstat(descriptor)
+    finally:
+        os.close(descriptor)
 
 
 def find_changed(top: str, since: float, skipped: Collection[str] = ()) -> list[str]:

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final, Self
 
 from swarmpy.model.storage.written_files import FileKind, classify
-from swarmpy.util import trees
 from swarmpy.util.archive.file_tree import MAX_BYTES
 from swarmpy.util.files import sync_file_system
+from swarmpy.worker.volume import file_copies
 from swarmpy.worker.volume.file_copies import is_sqlite
 from swarmpy.worker.volume.sent.merge import Content
 from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
@@ -113,7 +113,7 @@ class Tree:
 
     def pinned(self, path: str) -> contextlib.AbstractContextManager[tuple[Path, os.stat_result]]:
         parent, name = self.locate(path)
-        return trees.pinned(name, parent)
+        return file_copies.pinned(name, parent)
 
     def read(self, path: str, max_bytes: int) -> bytes:
         """Return the start of a regular file; nothing for any other path."""
