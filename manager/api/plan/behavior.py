@@ -33,12 +33,18 @@ _ON_FAILURE: Final = {FailureAction.PAUSE: "pauses on a failure", FailureAction.
 
 
 class _VisibleServices(FilteredView):
-    """The rows that the caller may see, and the volume claims of those services, which place their tasks."""
+    """The rows that the caller may see, and the volume claims that place those services' tasks."""
+
+    def __init__(self, base: StoreView, stack: str) -> None:
+        super().__init__(base, current_caller(), redacted=False)
+        self._prefix = f"{stack}_"
 
     def show(self, table: Table[T], row: T) -> T | None:
-        if isinstance(row, VolumeClaim):
-            return row if any(map(may_see, self.base.find(SERVICES, "name", row.service))) else None
-        return super().show(table, row)
+        if not isinstance(row, VolumeClaim):
+            return super().show(table, row)
+        writers = self.base.find(SERVICES, "name", row.service)
+        is_left_in_stack = not writers and row.source.startswith(self._prefix)
+        return row if is_left_in_stack or any(map(may_see, writers)) else None
 
 
 class _Group(NamedTuple):
@@ -67,8 +73,7 @@ class StackDescriber:
     """
 
     def __init__(self, view: StoreView, stack: str, directories: Collection[str], data_roots: Iterable[str]) -> None:
-        caller = current_caller()
-        self._view = view if caller.is_admin else _VisibleServices(view, caller, redacted=False)
+        self._view = view if current_caller().is_admin else _VisibleServices(view, stack)
         self._directories, self._groups = directories, dict[str, _Group]()
         self._data_roots = set(data_roots).union(
             found.root
@@ -93,13 +98,16 @@ class StackDescriber:
         writers = [(user, source) for user in users for source in _written(user) if source in shared]
         written = {source for user, source in writers if user.stack == service.stack}
         staying = {source for user, source in writers if not _may_leave(user.spec)}
+        # Readers stay with the data that a removed service has left, since no writer can lead them elsewhere.
+        is_left = group is not None and bool({claim.source for claim in group.data} - {source for _, source in writers})
+        is_held = any(member.holding_mounts(self._directories) for member in members)
         nodes = [node for node in self._view.all(NODES) if all(can_run_on(member.spec, node) for member in members)]
         described = _Group(
             shared,
             followed=sorted(staying - written),
             is_gathered=group is not None and group.is_single_service,
             is_written=bool(written),
-            waits=bool(staying & written) or any(member.holding_mounts(self._directories) for member in members),
+            waits=is_left or is_held or bool(staying & written),
             has_other_node=len(nodes) > 1,
         )
         self._groups |= {member.name: described for member in members}
