@@ -26,8 +26,8 @@ from tests.sim.production.terminal import connect
 from tests.sim.production.virtual_time import VirtualTimeLoop
 from tests.sim.production.worker import Observer
 
-SEEDS = range(50) if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else (0, 1, 16)
-"""Seed 16 has readers of data that a pruned service has left."""
+SEEDS = range(50) if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else (0, 16, 149)
+"""Seed 16 has readers of data that a pruned service has left. In 149, a writer returns to its earlier copy."""
 CHANGES = 4
 TAKEN_PORT = 9000
 

@@ -15,6 +15,7 @@ from swarmpy.compose.warning_format import join_words
 from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_moves import replica_data
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.deploys.stack_plan import Finding, Severity
@@ -38,7 +39,7 @@ from swarmpy.model.placement.shared_volumes import (
 )
 from swarmpy.model.spec.service_spec import NO_RESOURCES, ServiceSpec
 from swarmpy.model.storage.mount_records import mounts_of
-from swarmpy.model.storage.volume_claim import source_label
+from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -72,8 +73,13 @@ async def read_sharing(
                 cpus[task.node_id] += spec.task.reservations.nano_cpus
                 memory[task.node_id] += spec.task.reservations.memory_bytes
         await asyncio.sleep(0)
+    awaited = {}
+    for service in (service for service in after if sources and claims_by(view, "service", service.name.casefold())):
+        claims = (data.claim for data in replica_data(view, service.spec) if data.waits)
+        awaited[service.name] = [claim for claim in claims if claim.service == service.name.casefold()]
+        await asyncio.sleep(0)
     used = {source for source in sources if any(claim.has_data for claim in claims_by(view, "volume", source))}
-    return StackSharing(old, new, writers, list(view.all(NODES)), tasks, directories, used, cpus, memory)
+    return StackSharing(old, new, writers, list(view.all(NODES)), tasks, awaited, directories, used, cpus, memory)
 
 
 @dataclass(frozen=True)
@@ -83,7 +89,7 @@ class StackSharing:
     Attributes:
         before, after: the stack's specs, with the volumes that the managers add.
         writers: the services of other stacks that write to its volumes or paths.
-        tasks: by service name.
+        tasks, awaited_claims: by service name. The latter are its own claims to whose nodes its replicas return.
         directories: the bind mount sources that are on the nodes' own disks.
         used_volumes: the volumes that have data already.
         reserved_nano_cpus, reserved_memory_bytes: by node id, what the services without shared data have reserved.
@@ -94,6 +100,7 @@ class StackSharing:
     writers: Sequence[ServiceSpec]
     nodes: Sequence[Node]
     tasks: Mapping[str, Sequence[Task]]
+    awaited_claims: Mapping[str, Sequence[VolumeClaim]]
     directories: Collection[str]
     used_volumes: Collection[str]
     reserved_nano_cpus: Counter[str]
@@ -171,9 +178,13 @@ class StackSharing:
                     yield Finding(Severity.STRICT_WARNING, spec.name, message)
 
     def _placed_members(self, group: SharingServices) -> dict[str, set[str]]:
-        """Return the nodes of the group's deployed services that already have data, or mount one of its volumes."""
+        """Return the nodes of the group's deployed services that already have data, or mount one of its volumes.
+
+        The key "" has the nodes to which members return for the shared data that they wrote earlier.
+        """
         names, volumes = {spec.name for spec in group.specs}, set(group.volumes)
-        return {
+        claims = (claim for name in names for claim in self.awaited_claims.get(name, ()) if claim.source in volumes)
+        return {"": {claim.node_id for claim in claims}} | {
             spec.name: self._placed.get(spec.name, set())
             for spec in self.before
             if spec.name in names
