@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from swarmpy.manager.store.tables import NETWORKS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, services_in_stack
 from swarmpy.model.networking.network import NONE
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.engines import runs_only_server
@@ -21,8 +21,8 @@ from swarmpy.model.workload.update_defaults import is_database
 
 
 def stack_services(view: StoreView, stack: str) -> list[Service]:
-    services = (service for service in view.find(SERVICES, "stack", stack) if service.stack == stack)
-    return sorted((service for service in services if not is_helper(service.name)), key=lambda service: service.name)
+    services = (service for service in services_in_stack(view, stack) if not is_helper(service.name))
+    return sorted(services, key=lambda service: service.name)
 
 
 class DataUsers:

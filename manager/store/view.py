@@ -1,4 +1,4 @@
-"""The store's read interface, its implementation for the applied state, and queries on the cluster's row."""
+"""The store's read interface, its implementation for the applied state, and the commonest queries."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from typing import Protocol
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.store.state import StoreState
-from swarmpy.manager.store.tables import CLUSTERS, T, Table
+from swarmpy.manager.store.tables import CLUSTERS, SERVICES, T, Table
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
+from swarmpy.model.workload.service import Service
 
 
 class StoreView(Protocol):
@@ -59,6 +60,11 @@ class AppliedStateView:
 
     def after(self, table: Table[T], row_id: str, limit: int) -> list[T]:
         return self._tables[table].after(row_id, limit)
+
+
+def services_in_stack(view: StoreView, stack: str) -> list[Service]:
+    """Return a stack's services, helper services included. The index alone would ignore the name's case."""
+    return [service for service in view.find(SERVICES, "stack", stack) if service.stack == stack]
 
 
 def find_cluster(view: StoreView) -> Cluster | None:

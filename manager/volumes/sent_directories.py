@@ -23,7 +23,7 @@ from swarmpy.manager.store.tables import (
     TASKS,
 )
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster
+from swarmpy.manager.store.view import StoreView, cluster_level, get_cluster, services_in_stack
 from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model import features
@@ -100,10 +100,6 @@ def record_sent_directories(
     return replace(service, sent_directories=recorded, stale_tasks=tuple(sorted(stale)))
 
 
-def _stack_services(view: StoreView, stack: str) -> Iterator[Service]:
-    return (service for service in view.find(SERVICES, "stack", stack) if service.stack == stack)
-
-
 def _has_root(service: Service) -> bool:
     return any(directory.root for directory in service.sent_directories)
 
@@ -112,7 +108,7 @@ def _stack_files(view: StoreView, stack: str) -> StackFiles:
     """Return a stack's services with the files that they keep in its volumes."""
     return [
         (service, _ranked(view, service, files))
-        for service in _stack_services(view, stack)
+        for service in services_in_stack(view, stack)
         if _has_root(service) and not is_helper(service.name)
         for files in mounted_files_of(service.spec.task, service.sent_directories)
     ]
@@ -155,7 +151,7 @@ def _has_merged_nothing(view: StoreView, service: Service) -> bool:
     latest = _deploy_number(view, service)
     tasks = [
         task
-        for other in _stack_services(view, service.stack)
+        for other in services_in_stack(view, service.stack)
         for task in view.find(TASKS, "service_id", other.id)
         if (version := view.get(SERVICE_VERSIONS, task.service_version_id))
         and any(found.deploy == latest and not found.is_undone for found in version.sent_directories)
@@ -188,7 +184,7 @@ def _describe(
             path = "/".join(filter(None, (root, mount.options.get("subpath"))))
             directory = replace(directory, path=path, root=root, data_volume=mount.source)
         elif not directory.root and service.stack:
-            stack = (found for other in _stack_services(view, service.stack) for found in other.sent_directories)
+            stack = (found for other in services_in_stack(view, service.stack) for found in other.sent_directories)
             directory = with_root(directory, labels.get(ROOT_LABEL, ""), service.sent_directories, stack)
         if target not in known and directory.root and cluster_level(view) >= features.DATA_RULES:  # COMPAT(0.11.0)
             directory = _with_deploy(view, service, version, directory, is_rollback=is_rollback)
@@ -338,7 +334,7 @@ class SentDirectoryRecorder:
         service_ids, stack_files = self._queued.pop(stack), _stack_files(tx, stack)
         ranks = _ranks(stack_files)
         if ranks != self._ranks.pop(stack, {}):
-            service_ids.update(service.id for service in _stack_services(tx, stack) if _has_root(service))
+            service_ids.update(service.id for service in services_in_stack(tx, stack) if _has_root(service))
         if ranks:
             self._ranks[stack] = ranks
         for _ in range(min(len(service_ids), _BATCH_SIZE)):
