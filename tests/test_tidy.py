@@ -160,7 +160,7 @@ PURE: Final = (
     "manager/alerts/tokens.py",
     "manager/alerts/undelivered.py",
     "manager/alerts/unsaved_files.py",
-    "manager/api/missing_services.py",
+    "manager/api/removed_services.py",
     "manager/api/ready_events.py",
     "manager/api/route_limits.py",
     "manager/deploys/interruptions.py",

@@ -37,7 +37,7 @@ from swarmpy.model.allowlist.stack_access import CONSTRAINTS_PATH, StackAccess
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.networking.network import Network, NetworkSpec
 from swarmpy.model.spec.config import Config, ConfigSpec
-from swarmpy.model.spec.payloads import file_references, split_payload_id
+from swarmpy.model.spec.payloads import file_references, split_payload_id, with_secret_versions
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import NodeRole
@@ -311,15 +311,14 @@ def _is_rollback(
             history.append(change.before)
         elif change.table is DEPLOY_RECORDS and change.id == service.id:
             records.append(change.before)
-    earlier = (
-        service.previous_spec,
-        *(entry.spec for entry in history),
-        *(record.before for record in records if record),
-    )
+    kept = (service.previous_spec, *(entry.spec for entry in history), *(row.before for row in records if row))
+    earlier = list(filter(None, kept))
+    # A rollback keeps later rotations, so a secret may have any version that the service has had.
+    known = {secret.payload for had in (service.spec, *earlier) for secret in had.task.container.secrets}
+    rotations = [secret for secret in spec.task.container.secrets if secret.payload in known]
     restorable = (
-        access.restored(keep_restrictions(service.spec, earlier_spec), service.spec)
+        access.restored(keep_restrictions(service.spec, with_secret_versions(earlier_spec, rotations)), service.spec)
         for earlier_spec in earlier
-        if earlier_spec
     )
     return any(differs_only_in(candidate, spec, _KEPT_BY_ROLLBACK) for candidate in restorable)
 

@@ -7,10 +7,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import invalid
+from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.policy.history import spec_digest, spec_size_bytes, unscaled
-from swarmpy.manager.store.tables import DEPLOY_RECORDS
+from swarmpy.manager.policy.undo import has_run_once
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
 from swarmpy.model.deploys.history import MAX_KEPT_SPEC_BYTES, DeployChange, DeployRecord
 from swarmpy.model.deploys.live_settings import apply_live_change
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -32,7 +35,10 @@ def latest_deploy(view: StoreView, stack: str) -> list[DeployRecord]:
 
 
 def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Service | None, now_s: float) -> None:
-    """Record that a deploy created, updated or removed a service. Nothing is recorded if `deploy_id` is empty."""
+    """Record that a deploy created, updated or removed a service. Nothing is recorded if `deploy_id` is empty.
+
+    A removal must be recorded before the service's history is deleted.
+    """
     if len(deploy_id) > MAX_DEPLOY_ID_LENGTH:
         raise invalid(f"the deploy id has {len(deploy_id)} characters: the maximum is {MAX_DEPLOY_ID_LENGTH}")
     service = new or old
@@ -50,6 +56,9 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
         elif earlier.revision == revision and before is not None:  # it gave up a route or a port before its removal
             before = earlier.before or before
         tx.delete(DEPLOY_RECORDS, earlier.id)
+    if new is None and has_run_once(tx, service):  # a rollback must not run it again
+        before = None
+    keeps_auth = new is None and cluster_level(tx) >= features.DATA_RULES  # COMPAT(0.11.0): 0.9.0 would drop the field
     record = DeployRecord(
         id=service.id,
         name=service.name,
@@ -61,6 +70,7 @@ def record_deploy(tx: Transaction, deploy_id: str, old: Service | None, new: Ser
         before=_unless_too_large(before),
         digest=spec_digest(service.spec),
         replicas=service.spec.mode.replicas,
+        before_auth=inherited_credentials(tx, service.id, service.spec) if keeps_auth else None,
     )
     tx.create(DEPLOY_RECORDS, record)
 
@@ -80,8 +90,8 @@ def amend_deploy_record(tx: Transaction, service: Service, spec: ServiceSpec) ->
         tx.update(DEPLOY_RECORDS, amended)
 
 
-def note_released_routes(tx: Transaction, before: Service, after: Service) -> None:
-    """Keep `stack rollback` from taking the loss of a service's routes for a user's change after the deploy."""
+def note_separate_change(tx: Transaction, before: Service, after: Service) -> None:
+    """Keep `stack rollback` from taking a lost route or a rotated secret for a change that it would discard."""
     if (record := tx.get(DEPLOY_RECORDS, before.id)) is not None and record.digest == spec_digest(before.spec):
         tx.update(DEPLOY_RECORDS, replace(record, digest=spec_digest(after.spec)))
 
@@ -89,7 +99,7 @@ def note_released_routes(tx: Transaction, before: Service, after: Service) -> No
 def mark_undone(tx: Transaction, service_id: str) -> None:
     """Mark a service's deploy as undone, so that `stack rollback` skips the service."""
     if (record := tx.get(DEPLOY_RECORDS, service_id)) is not None:
-        tx.update(DEPLOY_RECORDS, replace(record, before=None, is_undone=True))
+        tx.update(DEPLOY_RECORDS, replace(record, before=None, before_auth=None, is_undone=True))
 
 
 def _unless_too_large(spec: ServiceSpec | None) -> ServiceSpec | None:
@@ -99,13 +109,14 @@ def _unless_too_large(spec: ServiceSpec | None) -> ServiceSpec | None:
 def forget_service(tx: Transaction, service: Service) -> None:
     """Delete the deploy record of a service that a user removes.
 
-    Also delete the records of services that deploys have removed from the same stack, so that no records remain once
-    the whole stack is gone.
+    The records of the services that a deploy has removed are deleted with the stack's last service. Those that would
+    not fit in that transaction are deleted earlier.
     """
     removed = [
         record.id for record in tx.find(DEPLOY_RECORDS, "stack", service.stack) if record.change is DeployChange.REMOVED
     ]
-    for record_id in (service.id, *removed[:_MAX_DELETIONS]):
+    kept = _MAX_DELETIONS if tx.find(SERVICES, "stack", service.stack) else 0
+    for record_id in (service.id, *removed[kept : kept + _MAX_DELETIONS]):
         if tx.get(DEPLOY_RECORDS, record_id) is not None:
             tx.delete(DEPLOY_RECORDS, record_id)
 

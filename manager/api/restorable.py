@@ -18,6 +18,15 @@ def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> No
 
     As in Docker, an object can be removed even though an earlier version of a service uses it.
     """
+    if missing := missing_object(view, spec):
+        raise precondition(
+            f"{description} cannot be restored because {missing} was removed: deploy the earlier Compose file, or "
+            "use `swarmpy service update`"
+        )
+
+
+def missing_object(view: StoreView, spec: ServiceSpec) -> str:
+    """Return a secret, config or network of a spec that has been removed, with its noun; empty if there is none."""
     files = file_references(spec.task.container)
     missing = [f"{noun} {reference.source}" for noun, reference in files if not newest_payload(view, reference)]
     missing += [
@@ -25,11 +34,7 @@ def check_restorable(view: StoreView, spec: ServiceSpec, description: str) -> No
         for network_id in cluster_network_ids(spec.task.networks)
         if view.get(NETWORKS, network_id) is None
     ]
-    if missing:
-        raise precondition(
-            f"{description} cannot be restored because {missing[0]} was removed: deploy the earlier Compose file, or "
-            "use `swarmpy service update`"
-        )
+    return missing[0] if missing else ""
 
 
 def check_undo_has_effect(view: StoreView, service: Service, spec: ServiceSpec, description: str) -> None:

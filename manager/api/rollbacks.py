@@ -15,25 +15,27 @@ from swarmpy.manager.access.admission import confine_rollback
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, mark_undone
-from swarmpy.manager.api.missing_services import MissingServices
 from swarmpy.manager.api.preconditions import check_version
 from swarmpy.manager.api.project_files import check_lone_rollback
+from swarmpy.manager.api.removed_services import check_removed_services, reason_to_stay_removed, recreated_spec
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
-from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths
+from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, with_routes_taken_back
 from swarmpy.manager.api.routes import route_conflicts
 from swarmpy.manager.api.service_checks import port_conflicts, service_warnings
-from swarmpy.manager.api.service_writes import restore_spec
+from swarmpy.manager.api.service_writes import WriteOptions, create_service, restore_spec
 from swarmpy.manager.policy.history import (
     earlier_versions,
+    keep_rotations,
     kept_versions,
+    rotations_after,
     spec_digest,
     spec_to_restore,
     with_current_scale,
 )
 from swarmpy.manager.policy.restore_points import latest_point
-from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings
+from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings, with_rotations_since
 from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICES
@@ -48,6 +50,7 @@ from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
 from swarmpy.util.clock import Clock
+from swarmpy.util.ids import RandomBytes, new_id
 
 MAX_SERVICES_PER_TRANSACTION: Final = 12
 """Restoring a service writes up to 14 rows, counting the versions that leave its history."""
@@ -56,9 +59,10 @@ MAX_SERVICES_PER_TRANSACTION: Final = 12
 class RollbacksApi:
     """Lists and restores earlier versions."""
 
-    def __init__(self, store: ApiStore, clock: Clock) -> None:
+    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
         self._clock = clock
+        self._random_bytes = random_bytes
 
     def history(self, ref: str) -> list[HistoryEntry]:
         """Return the kept versions of a service, newest first and without registry credentials."""
@@ -70,7 +74,7 @@ class RollbacksApi:
     async def restore_version(
         self, service_id: str, version: int, number: int, request_id: str
     ) -> tuple[Service, list[str]]:
-        """Roll a service back to version `number`, keeping its scale. Return it with any warnings.
+        """Roll a service back to version `number`, keeping its scale and rotations. Return it with any warnings.
 
         Args:
             version: the row version that the decision is based on.
@@ -86,6 +90,7 @@ class RollbacksApi:
             check_version(f"service {service.name}", version, service.spec_revision)
             entry = _find_entry(tx, service, number)
             spec = with_current_scale(spec_to_restore(tx, service, entry), service)
+            spec = keep_rotations(spec, rotations_after(tx, service, number), service.spec)
             check_undo_has_effect(tx, service, spec, f"the spec of version {number}")
             description = f"version {number} of service {service.name}"
             check_restorable(tx, spec, description)
@@ -103,13 +108,13 @@ class RollbacksApi:
         return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
 
     async def undo_deploy(self, stack: str, request_id: str, *, force: bool) -> list[StackRollbackStep]:
-        """Restore the specs that the stack's latest deploy replaced. No service is created or removed.
+        """Restore the specs that the stack's latest deploy replaced or removed. No service is removed.
 
         A large stack takes several transactions. Each transaction first checks that all remaining services can be
         restored. It marks the services that it has handled, so that a repeated call continues with the rest.
 
         Args:
-            force: also restore services that were changed after the deploy.
+            force: also restore services that were changed after the deploy, and skip those that cannot be recreated.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if there is nothing to undo, or a service cannot be restored.
@@ -119,7 +124,7 @@ class RollbacksApi:
         steps: list[StackRollbackStep] = []
         revision = 0
         for part in count():
-            change = partial(_undo_some, stack=stack, revision=revision, force=force, now_s=self._clock.now())
+            change = partial(_undo_some, stack, revision, self._random_bytes, self._clock.now(), force=force)
             revision, done = await self._store.update(change, request_id=f"{request_id}/{part}")
             steps += msgspec.convert(done, list[StackRollbackStep])
             if not revision:
@@ -140,7 +145,9 @@ def _find_entry(view: StoreView, service: Service, number: int) -> HistoryEntry:
     raise not_found(f"version {number} of service {service.name} {problem}: {advice}")
 
 
-def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s: float) -> tuple[int, Any]:
+def _undo_some(
+    stack: str, revision: int, random_bytes: RandomBytes, now_s: float, tx: Transaction, *, force: bool
+) -> tuple[int, Any]:
     """Undo a deploy's changes to as many services as fit in one transaction.
 
     Return the deploy's revision, or 0 if no services remain, together with the steps taken as plain data.
@@ -149,13 +156,14 @@ def _undo_some(tx: Transaction, *, stack: str, revision: int, force: bool, now_s
         revision: the deploy that an earlier transaction started to undo; 0 for the latest.
     """
     records = _records_to_undo(tx, stack, revision)
-    changes = _check_all(tx, records, force=force)
+    recreated = check_removed_services(tx, records, force=force).values()
+    changes = [*_check_all(tx, records, force=force), *((None, spec) for spec in recreated)]
     if not revision:  # check once, before the first change
         _check_result(tx, stack, [before for _, before in changes])
     sub_paths = dropped_sub_paths(changes)
     steps: list[StackRollbackStep] = []
     while records and len(steps) < MAX_SERVICES_PER_TRANSACTION and not tx.is_full:
-        record, step = _undo_next(tx, records, sub_paths, now_s)
+        record, step = _undo_next(tx, records, sub_paths, random_bytes, now_s)
         mark_undone(tx, record.id)
         records.remove(record)
         steps.append(step)
@@ -178,7 +186,9 @@ def _records_to_undo(view: StoreView, stack: str, revision: int) -> list[DeployR
             f"the latest deploy of stack {stack} only created {format_names('service', [r.name for r in records])}, "
             "and a rollback removes nothing: use `swarmpy service rm`"
         )
-    return [record for record in records if not record.is_undone]
+    # Removed services come first, since the earlier versions of the others may need them.
+    remaining = (record for record in records if not record.is_undone)
+    return sorted(remaining, key=lambda record: record.change is not DeployChange.REMOVED)
 
 
 def _check_all(
@@ -204,8 +214,7 @@ def _check_all(
 
 
 def _check_result(view: StoreView, stack: str, earlier: Sequence[ServiceSpec]) -> None:
-    """Raise FAILED_PRECONDITION if the earlier specs need a removed service, or a port or route that is taken."""
-    MissingServices(view, stack, latest_deploy(view, stack)).check(earlier)
+    """Raise FAILED_PRECONDITION if the earlier specs need a port or route that is taken."""
     foreign = [service for service in view.all(SERVICES) if service.stack != stack]  # its own give routes back
     for spec in (spec for spec in earlier if spec.routes):
         for problem in route_conflicts(spec, None, foreign):
@@ -216,13 +225,14 @@ def _check_result(view: StoreView, stack: str, earlier: Sequence[ServiceSpec]) -
 def _check_port_order(view: StoreView, earlier: Sequence[ServiceSpec]) -> None:
     """Raise FAILED_PRECONDITION unless some order of the rollbacks frees each port before it is needed."""
     holders = {service.name: service for service in view.all(SERVICES)}
-    waiting = [spec for spec in earlier if spec.endpoint.ports != holders[spec.name].spec.endpoint.ports]
+    ports = {name: service.spec.endpoint.ports for name, service in holders.items()}
+    waiting = [spec for spec in earlier if spec.endpoint.ports != ports.get(spec.name)]
     while waiting:
         blocked = []
         for spec in waiting:
             others = (service for name, service in holders.items() if name != spec.name)
             if (problem := next(port_conflicts(view, spec, others), None)) is None:
-                del holders[spec.name]
+                holders.pop(spec.name, None)
             else:
                 blocked.append((spec, problem))
         if len(blocked) == len(waiting):
@@ -232,12 +242,14 @@ def _check_port_order(view: StoreView, earlier: Sequence[ServiceSpec]) -> None:
 
 
 def _undo_next(
-    tx: Transaction, records: Sequence[DeployRecord], sub_paths: SubPaths, now_s: float
+    tx: Transaction, records: Sequence[DeployRecord], sub_paths: SubPaths, random_bytes: RandomBytes, now_s: float
 ) -> tuple[DeployRecord, StackRollbackStep]:
     """Roll back the first service whose earlier ports and routes are not held by another service."""
     conflicts = []
     for record in records:
         try:
+            if record.change is DeployChange.REMOVED:
+                return record, _recreate(tx, record, sub_paths, new_id(random_bytes), now_s)
             return record, _undo(tx, record, sub_paths, now_s)
         except SwarmError as error:
             if error.code is not Code.ALREADY_EXISTS:
@@ -246,12 +258,23 @@ def _undo_next(
     raise precondition(conflicts[0])
 
 
+def _recreate(
+    tx: Transaction, record: DeployRecord, sub_paths: SubPaths, service_id: str, now_s: float
+) -> StackRollbackStep:
+    if reason := reason_to_stay_removed(tx, record):
+        return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
+    spec = recreated_spec(tx, record)
+    spec = keep_restrictions(with_routes_taken_back(tx, replace(spec, routes=()), spec, sub_paths), spec)
+    _, warnings = create_service(tx, service_id, spec, WriteOptions(record.before_auth, take_routes=True), now_s)
+    return StackRollbackStep(service_id=service_id, name=record.name, warnings=tuple(warnings), is_recreated=True)
+
+
 def _undo(tx: Transaction, record: DeployRecord, sub_paths: SubPaths, now_s: float) -> StackRollbackStep:
     service = tx.get(SERVICES, record.id)
     if reason := _reason_to_skip(tx, record, service):
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
     assert service is not None and record.before is not None
-    spec = _spec_before_deploy(record, record.before, service)
+    spec = _spec_before_deploy(tx, record, service)
     restored = restore_spec(tx, service, spec, now_s, sub_paths=sub_paths)
     warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
     point = latest_point(tx, record.stack)
@@ -261,11 +284,13 @@ def _undo(tx: Transaction, record: DeployRecord, sub_paths: SubPaths, now_s: flo
     return StackRollbackStep(service_id=record.id, name=record.name, warnings=warnings)
 
 
-def _spec_before_deploy(record: DeployRecord, before: ServiceSpec, service: Service) -> ServiceSpec:
-    """Return the spec before a deploy.
+def _spec_before_deploy(view: StoreView, record: DeployRecord, service: Service) -> ServiceSpec:
+    """Return the spec before a deploy, with the secrets that have been rotated since.
 
     Its replica count is restored only if no one has scaled the service after the deploy.
     """
+    assert record.before is not None
+    before = with_rotations_since(view, record.before, record.revision)
     if service.spec.mode.kind.is_job:
         return with_current_scale(before, service)
     return before if service.spec.mode.replicas == record.replicas else replace(before, mode=service.spec.mode)
@@ -273,7 +298,7 @@ def _spec_before_deploy(record: DeployRecord, before: ServiceSpec, service: Serv
 
 def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | None) -> str:
     if service is None:
-        return "the deploy removed it; deploy the earlier Compose file to create it again"
+        return "it has been removed"
     if record.change is DeployChange.CREATED:
         if service.mounts.written or service.spec.routes:  # it may have replaced another service
             return "the deploy created it, and a rollback removes nothing"
@@ -282,7 +307,7 @@ def _reason_to_skip(view: StoreView, record: DeployRecord, service: Service | No
         return "its earlier spec was too large to keep; use `swarmpy service rollback`"
     if reason := rerun_reason(view, service, record.before):
         return f"{reason}; use `swarmpy service rollback` for that"
-    spec = confine_rollback(view, _spec_before_deploy(record, record.before, service), service)
+    spec = confine_rollback(view, _spec_before_deploy(view, record, service), service)
     if service.previous_spec is None:  # the service was already rolled back automatically
         spec, _ = keep_safeguards(spec, service.spec.release)
     if spec == service.spec:

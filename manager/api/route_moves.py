@@ -34,8 +34,7 @@ def offer_routes(tx: Transaction, service: Service, spec: ServiceSpec | None, ot
 
 def specs_before_latest_deploy(view: StoreView, stack: str) -> Iterator[ServiceSpec]:
     """Yield the specs that a rollback of the stack has yet to restore."""
-    records = (record for record in latest_deploy(view, stack) if record.change is DeployChange.UPDATED)
-    yield from (record.before for record in records if record.before is not None)
+    yield from (record.before for record in latest_deploy(view, stack) if record.before is not None)
 
 
 def dropped_sub_paths(changes: Sequence[tuple[ServiceSpec | None, ServiceSpec | None]]) -> SubPaths:

@@ -16,7 +16,7 @@ from swarmpy.manager.api.credentials import (
     inherited_credentials,
     update_credentials,
 )
-from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_released_routes, record_deploy
+from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_separate_change, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.rollout_checks import (
@@ -168,12 +168,12 @@ def remove_service(tx: Transaction, service: Service, deploy_id: str, now_s: flo
             tx.update(TASKS, msgspec.structs.replace(task, at_most_one=True))
     for helper in [other for other in tx.all(SERVICES) if helped_name(other.name) == service.name]:
         tx.delete(SERVICES, helper.id)
-    for entry in earlier_versions(tx, service.id):
-        tx.delete(SERVICE_HISTORY, entry.id)
     if deploy_id:
         record_deploy(tx, deploy_id, service, None, now_s)
     elif not is_helper(service.name):
         forget_service(tx, service)
+    for entry in earlier_versions(tx, service.id):
+        tx.delete(SERVICE_HISTORY, entry.id)
 
 
 def restore_spec(
@@ -245,7 +245,7 @@ def _release_routes(tx: Transaction, spec: ServiceSpec, deploy_id: str, now_s: f
         check_spec(tx, released, holder)
         offer_routes(tx, holder, released, [spec])
         replaced = replace_spec(tx, holder, confine_spec(tx, released, holder), None, now_s)
-        note_released_routes(tx, holder, replaced)
+        note_separate_change(tx, holder, replaced)
         record_deploy(tx, deploy_id, holder, replaced, now_s)
 
 

@@ -106,7 +106,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         self._join_addr = join_addr
         self._services = ServicesApi(store, clock, random_bytes, reports)
         self._paths = PathLocator(find_paths, store)
-        self._rollbacks = RollbacksApi(store, clock)
+        self._rollbacks = RollbacksApi(store, clock, random_bytes)
         self._nodes = NodesApi(store, clock, demotion_blocker)
         self._reboots = RebootsApi(store, clock)
         self._mesh = MeshApi(store, clock)

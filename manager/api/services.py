@@ -16,7 +16,7 @@ from swarmpy.manager.api.backup_checks import unsaved_update_warnings
 from swarmpy.manager.api.credentials import (
     stored_credentials,
 )
-from swarmpy.manager.api.deploy_records import amend_deploy_record
+from swarmpy.manager.api.deploy_records import amend_deploy_record, note_separate_change
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.preconditions import check_version
@@ -40,6 +40,7 @@ from swarmpy.manager.api.service_writes import (
     validate,
 )
 from swarmpy.manager.api.update_effects import record_restart
+from swarmpy.manager.policy.history import keep_rotations
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.store.interface import ApiStore
@@ -208,9 +209,17 @@ class ServicesApi:
             if service is None:
                 return False
             wanted = pin_payloads(tx, unpin_payloads(service.spec, object_id))
-            if wanted != service.spec:
-                replace_spec(tx, service, confine_spec(tx, wanted, service), None, now_s)
-            return wanted != service.spec
+            if wanted == service.spec:
+                return False
+            updated = replace_spec(tx, service, confine_spec(tx, wanted, service), None, now_s)
+            rotated = set(wanted.task.container.secrets) - set(service.spec.task.container.secrets)
+            if rotated:
+                note_separate_change(tx, service, updated)
+            # During an unfinished update, the rollback target is older than the spec that the rotation has replaced.
+            if (target := updated.previous_spec) is not None and target != service.spec:
+                target = keep_rotations(target, rotated, updated.spec)
+                tx.update(SERVICES, msgspec.structs.replace(updated, previous_spec=target))
+            return True
 
         return await self._store.update(change, request_id=request_id)
 

@@ -11,7 +11,7 @@ from swarmpy.manager.access.caller import Principal
 from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy
-from swarmpy.manager.api.missing_services import MissingServices
+from swarmpy.manager.api.removed_services import check_removed_services
 from swarmpy.manager.api.restorable import check_restorable
 from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.deploys.ordering import begin_deploy, supersede_running
@@ -86,6 +86,8 @@ class StackRestore:
         self._earlier = {
             service.name: spec for service in self._held if (spec := self._earlier_spec(service)) is not None
         }
+        self._records = {record.name: record for record in latest_deploy(view, stack) if record.name in self._saved}
+        self._recreated = check_removed_services(view, list(self._records.values()), force=force)
         self._check(force=force)
 
     def backups(self) -> list[RestoredBackup]:
@@ -107,14 +109,14 @@ class StackRestore:
         users = (user for transfer in transfers for user in affected_users(self._view, transfer))
         running = {user.version.name for user in users if user.task.is_wanted}
         stopped = tuple(sorted(running | {service.name for service in self._held}))
-        images = {name: spec.task.container.image for name, spec in self._earlier.items()}
+        images = {name: spec.task.container.image for name, spec in (self._earlier | self._recreated).items()}
         return StackRestorePlan(self._point, images, stopped, tuple(self._warnings()))
 
     def start(
         self, tx: Transaction, deploy_id: str, transfers: Sequence[VolumeTransfer], caller: Principal, now_s: float
     ) -> StackDeploy:
         """Store the deploy and its transfers, and stop any deploy of the stack that is still running."""
-        specs = {
+        specs = self._recreated | {
             service.name: self._earlier.get(service.name, service.spec)
             for service in self._held
             if self._is_restarted(service)
@@ -142,6 +144,10 @@ class StackRestore:
             desired = DesiredService(spec, self._after(spec, specs), auth=inherited_credentials(tx, service.id, spec))
             row_id = staged_id(deploy_id, service.name)
             tx.create(STAGED_SERVICES, StagedService(row_id, deploy_id, self._stack, service.name, desired))
+        for name, spec in self._recreated.items():
+            desired, auth = DesiredService(spec, self._after(spec, specs)), self._records[name].before_auth
+            row_id = staged_id(deploy_id, name)
+            tx.create(STAGED_SERVICES, StagedService(row_id, deploy_id, self._stack, name, desired, spec, auth))
         for transfer in transfers:
             requests.create(tx, replace(transfer, deploy_id=deploy_id), now_s)
         return begin_deploy(tx, deploy)
@@ -189,8 +195,6 @@ class StackRestore:
                 check_restorable(self._view, self._earlier[service.name], f"service {service.name}")
                 if not self._is_from_update(service):
                     changed.append(service.name)
-        if records := latest_deploy(self._view, self._stack):
-            MissingServices(self._view, self._stack, records).check(list(self._earlier.values()))
         if changed and not force:
             raise precondition(
                 f"{format_names('service', changed)} changed after deploy {self._point.deploy_number}, which made the "
@@ -230,5 +234,5 @@ class StackRestore:
                 warnings = undo_warnings(self._view, service.spec, self._earlier[service.name])
                 yield from (f"{service.name}: {warning}" for warning in warnings)
         existing = {service.name for service in stack_services(self._view, self._stack)}
-        for name in sorted(self._saved.keys() - existing):
+        for name in sorted(self._saved.keys() - existing - self._recreated.keys()):
             yield f"{name} has been removed since, and is not created again"

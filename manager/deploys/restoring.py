@@ -138,6 +138,8 @@ def _start(state: DeployState) -> Step:
     if not name:
         return state.waiting(f"waits for the services that {pending[0]} depends on")
     if (service := state.service(name)) is None:
+        if (removed := state.staged[name].before) is not None:
+            return Write(DeployEvent(DeployEventKind.RECREATED, name), removed)
         return failed(state, f"{name} was removed", has_swapped=True)
     spec = with_current_scale(state.desired(name).spec, service)
     if not spec.mode.kind.is_job:
@@ -147,7 +149,7 @@ def _start(state: DeployState) -> Step:
 
 def _has_started(state: DeployState, name: str) -> bool:
     service = state.service(name)
-    return service is None or name not in state.staged or (name not in state.pending and is_ready(state, service))
+    return name not in state.staged or (name not in state.pending and (service is None or is_ready(state, service)))
 
 
 def _await_results(state: DeployState, transfers: Sequence[VolumeTransfer]) -> Step:

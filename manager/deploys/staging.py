@@ -28,7 +28,6 @@ from swarmpy.model.deploys.deploy_run import (
 )
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.service_spec import STACK_LABEL
-from swarmpy.model.storage.restore_point import SavedService
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import is_helper
 
@@ -97,7 +96,6 @@ def commit_deploy(
         "digest": digest,
         "pruned": tuple(pruned),
         "unused": tuple(unused),
-        "dependencies": tuple(SavedService(name, after=staged[name].after) for name in entries if staged[name].after),
     }
     deploy = with_run(with_events(deploy, now_s), skips_backup=skips_backup, allows_regressions=allows_regressions)
     return tx.update(STACK_DEPLOYS, with_run(deploy, **run))

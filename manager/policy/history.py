@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from hashlib import sha256
 from itertools import pairwise, takewhile
@@ -23,7 +23,8 @@ from swarmpy.model.deploys.history import (
     VersionOutcome,
 )
 from swarmpy.model.deploys.live_settings import apply_live_change
-from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.payloads import with_secret_versions
+from swarmpy.model.spec.service_spec import FileReference, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import RunState
 from swarmpy.model.workload.hook import HookState
@@ -129,6 +130,24 @@ def spec_to_restore(view: StoreView, service: Service, entry: HistoryEntry) -> S
         for before, after in pairwise((spec, *takewhile(lambda spec: spec.task == entry.spec.task, later))):
             spec = apply_live_change(before, after, spec)
     return spec
+
+
+def rotations_after(view: StoreView, service: Service, number: int) -> Iterator[FileReference]:
+    """Yield the secrets that versions after `number` have changed without changing anything else, oldest first."""
+    specs = [entry.spec for entry in reversed(kept_versions(view, service)) if entry.number >= number]
+    for before, after in pairwise(specs):
+        secrets = after.task.container.secrets
+        if with_secret_versions(before, secrets).task == after.task:
+            yield from (secret for secret in secrets if secret not in before.task.container.secrets)
+
+
+def keep_rotations(earlier: ServiceSpec, rotations: Iterable[FileReference], present: ServiceSpec) -> ServiceSpec:
+    """Return an earlier spec with later rotations of its secrets, so that a rollback revives no leaked password.
+
+    If the tasks would then be the same as now, the rotation is the very change that the rollback is meant to undo.
+    """
+    rotated = with_secret_versions(earlier, rotations)
+    return earlier if rotated.task == present.task else rotated
 
 
 def with_current_scale(spec: ServiceSpec, service: Service) -> ServiceSpec:

@@ -10,7 +10,7 @@ from swarmpy.manager.policy.quotes import read_secret
 from swarmpy.manager.store.tables import CONFIGS, PAYLOADS, SECRETS, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.restrictions import describe_undo, keep_restrictions
-from swarmpy.model.spec.payloads import file_references, split_payload_id
+from swarmpy.model.spec.payloads import file_references, split_payload_id, with_secret_versions
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 from swarmpy.model.validate.rollout import check_rollout_policy
@@ -40,6 +40,17 @@ def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -
         if not reference.archive_part and is_outdated(view, reference):  # the old version may hold a revoked password
             number = split_payload_id(reference.payload)[1]
             yield f"the tasks get version {number} of {noun} {reference.source}, which is not its latest"
+
+
+def with_rotations_since(view: StoreView, spec: ServiceSpec, revision: int) -> ServiceSpec:
+    """Return a spec with the latest version of each of its secrets that has changed after a store revision."""
+    rows = (view.get(SECRETS, split_payload_id(secret.payload)[0]) for secret in spec.task.container.secrets)
+    latest = (
+        FileReference(row.name, payload=row.payload, is_template=bool(row.spec.template_driver))
+        for row in rows
+        if row is not None and row.version > revision
+    )
+    return with_secret_versions(spec, latest)
 
 
 def newest_payload(view: StoreView, reference: FileReference) -> str:

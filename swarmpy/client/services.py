@@ -188,7 +188,7 @@ class Services:
         """Undo the latest deploy that changed a stack's services; return what was done with each of them.
 
         Args:
-            force: also restore services that were changed after the deploy.
+            force: also restore services that were changed after the deploy, and skip those that cannot be recreated.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if there is no such deploy, or a service cannot be restored.

@@ -357,6 +357,15 @@ async def test_the_backup_waits_for_the_last_writes_of_a_service_that_was_scaled
 
 
 @scenario
+async def test_the_way_back_creates_a_removed_service_again(world):
+    app = await deployed(world, db(), wiki(1), ready_made("worker", 1, after=["db"]))
+    before = app.releases_running()
+    assert (await app.deploy(db(), wiki(2), prune=True)).result is SUCCEEDED
+    assert (await app.return_with_data()).result is SUCCEEDED
+    assert app.has_returned() and app.releases_running() == before
+
+
+@scenario
 async def test_a_rollback_without_the_data_names_the_one_with_it(world):
     app = await deployed(world, db(), wiki(1))
     await app.deploy(db(), wiki(2))

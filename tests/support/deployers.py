@@ -62,7 +62,7 @@ class GuardedApis:
         parts = (self.guarded, FakeClock(), random_source())
         self.services, self.networks = ServicesApi(*parts, dict), NetworksApi(*parts)
         self.secrets, self.configs = ConfigOrSecretApi(SECRET, *parts), ConfigOrSecretApi(CONFIG, *parts)
-        self.rollbacks = RollbacksApi(self.guarded, parts[1])
+        self.rollbacks = RollbacksApi(*parts)
         self.config_versions = ConfigOrSecretUpdater(CONFIG, self.services, *parts)
         self.secret_versions = ConfigOrSecretUpdater(SECRET, self.services, *parts)
 

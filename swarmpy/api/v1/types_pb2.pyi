@@ -3321,9 +3321,12 @@ class StackRollbackStep(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     SKIP_REASON_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    IS_RECREATED_FIELD_NUMBER: _builtins.int
     service_id: _builtins.str
     name: _builtins.str
     skip_reason: _builtins.str
+    is_recreated: _builtins.bool
+    """the deploy had removed the service"""
     @_builtins.property
     def warnings(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
@@ -3333,10 +3336,11 @@ class StackRollbackStep(_message.Message):
         name: _builtins.str = ...,
         skip_reason: _builtins.str = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        is_recreated: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "service_id", b"service_id", "skip_reason", b"skip_reason", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["is_recreated", b"is_recreated", "name", b"name", "service_id", b"service_id", "skip_reason", b"skip_reason", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

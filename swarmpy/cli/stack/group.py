@@ -330,7 +330,7 @@ def _json_value(node: YamlNode) -> Any:
 
 @stack.command()
 @click.option("-d", "--detach", is_flag=True, help="Exit immediately instead of waiting for the services to converge.")
-@click.option("-f", "--force", is_flag=True, help="Also discard changes that were made to services after the deploy.")
+@click.option("-f", "--force", is_flag=True, help="Discard later changes, and skip services that cannot be recreated.")
 @click.option("-q", "--quiet", is_flag=True, help="Suppress progress output.")
 @click.option(
     "--with-data", is_flag=True, help="Also restore the backups from before the update; later writes are lost."
@@ -341,8 +341,8 @@ def _json_value(node: YamlNode) -> Any:
 def rollback(session: Session, detach: bool, force: bool, quiet: bool, with_data: bool, yes: bool, name: str) -> int:
     """Undo the latest deploy of a stack.
 
-    Services that it changed get their earlier specs back. Nothing is created or removed, so the rollback is
-    refused if one of those specs needs a service that has been removed.
+    Services that it changed get their earlier specs back. Those that it removed are created again, and those that it
+    created stay.
 
     With --with-data, the stack returns to the images and the backups from before its latest update of an image that
     it does not build. That lists its effects and asks first, and keeps the replaced data under another name.

@@ -29,7 +29,7 @@ def roll_back_stack(session: Session, name: str, *, force: bool, detach: bool, q
                 session.echo(f"Skipping service {step.name}: {step.skip_reason}")
                 continue
             restored.append(step.service_id)
-            session.echo(f"Rolling back service {step.name}")
+            session.echo(f"{'Recreating' if step.is_recreated else 'Rolling back'} service {step.name}")
             for warning in step.warnings:
                 session.warn(f"Warning: {step.name}: {warning}")
         if not restored:
@@ -90,7 +90,7 @@ async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quie
     def show(latest: StackDeploy) -> None:
         assert latest.run is not None
         for event in latest.run.events:
-            if event.kind is DeployEventKind.ROLLED_BACK and event.name not in started:
+            if event.kind in (DeployEventKind.ROLLED_BACK, DeployEventKind.RECREATED) and event.name not in started:
                 started.add(event.name)
                 board.event(f"Starting service {event.name}")
         if latest.run.waits_for:

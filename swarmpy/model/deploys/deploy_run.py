@@ -113,7 +113,7 @@ class DeployRun(Model, frozen=True):
         regression_test, working: the progress of the final regression test, and the entry points that must work.
         testing_since: the Unix time at which that test began to run.
         failing_since: the Unix time since which the test has failed while no service was starting; otherwise 0.
-        dependencies: the services that depend on others, with only `name` and `after` set.
+        dependencies: only 0.9.0 uses it.
     """
 
     phase: DeployPhase = DeployPhase.STAGING
@@ -139,7 +139,7 @@ class DeployRun(Model, frozen=True):
     working: tuple[WorkingEntryPoint, ...] = ()
     testing_since: float = 0.0
     failing_since: float = 0.0
-    dependencies: tuple[SavedService, ...] = ()
+    dependencies: tuple[SavedService, ...] = ()  # COMPAT(0.11.0)
 
     def latest_events(self) -> dict[str, DeployEvent]:
         """Return each service's latest event by service name, in the order in which the services first appear."""

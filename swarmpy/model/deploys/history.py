@@ -68,8 +68,9 @@ class DeployRecord(Model, frozen=True):
     Attributes:
         deploy_id: the client's name for the deploy, which a retry of it shares.
         revision: the store revision of the deploy's first change, which groups and orders records.
-        before: the spec to restore, or that of a removed service. It is None for a new service, and if it was too
-            large to keep.
+        before: the spec to restore, or that of a removed service. It is None for a new service, for a removed one
+            that had run once, and if it was too large to keep.
+        before_auth: the registry credentials of a removed service (feature level 14).
         digest, replicas: identify the deployed spec, so that later changes are noticed.
     """
 
@@ -85,6 +86,7 @@ class DeployRecord(Model, frozen=True):
     replicas: int = 0
     is_undone: bool = False
     version: int = 0
+    before_auth: RegistryAuth | None = None
 
 
 class StackRollbackStep(Model, frozen=True):
@@ -94,3 +96,4 @@ class StackRollbackStep(Model, frozen=True):
     name: str
     skip_reason: str = ""
     warnings: tuple[str, ...] = ()
+    is_recreated: bool = False

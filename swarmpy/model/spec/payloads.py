@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.base import Model
 from swarmpy.model.spec.secret_variables import variable_name
-from swarmpy.model.spec.service_spec import ContainerSpec, FileReference
+from swarmpy.model.spec.service_spec import ContainerSpec, FileReference, ServiceSpec
 
 SECRETS_DIR: Final = "/run/secrets"
 CONFIGS_DIR: Final = "/"
@@ -90,6 +90,21 @@ def target_path(reference: FileReference, directory: str) -> str:
 def unpinned(reference: FileReference) -> FileReference:
     """Return a reference that resolves to the newest version. A part of an uploaded archive stays pinned."""
     return reference if reference.archive_part else replace(reference, payload="", is_template=False)
+
+
+def with_secret_versions(spec: ServiceSpec, versions: Iterable[FileReference]) -> ServiceSpec:
+    """Return the spec with each of its secrets at the version that `versions` has last for it, if any.
+
+    The parts of an uploaded archive keep their versions, since they hold the project's files.
+    """
+    chosen = {split_payload_id(version.payload)[0]: version for version in versions}
+    secrets = tuple(
+        replace(secret, payload=version.payload, is_template=version.is_template)
+        if not secret.archive_part and (version := chosen.get(split_payload_id(secret.payload)[0]))
+        else secret
+        for secret in spec.task.container.secrets
+    )
+    return replace(spec, task=replace(spec.task, container=replace(spec.task.container, secrets=secrets)))
 
 
 def archives(container: ContainerSpec) -> dict[str, list[FileReference]]:

@@ -360,6 +360,28 @@ async def test_history_restores_only_versions_that_add_nothing(swarm):
         assert (await restore(swarm, 2)).spec == changed(SOCKET, image="web:2")
 
 
+async def test_an_operators_rollback_keeps_a_rotation(swarm):
+    secret = SecretSpec(name="shop_rotated", labels=in_stack("shop"), data=b"leaked")
+    await swarm.secrets.create(secret, "create")
+    first = changed(SOCKET, secrets=(FileReference(secret.name),))
+    await swarm.create(first)
+    await swarm.update(changed(first, image="web:2"))
+    await swarm.secret_versions.update(secret.name, 0, replace(secret, data=b"new"), pb.DataUpdate(), "rotate")
+    rotated = swarm.service().spec.task.container.secrets
+    with acting(role=Role.OPERATOR):
+        assert (await restore(swarm, 1)).spec == changed(first, secrets=rotated)
+
+
+async def test_only_a_deployers_rollback_creates_a_removed_service(swarm):
+    await swarm.create(service_spec(placement=ON_WORKERS))
+    await swarm.services.remove("shop_web", "remove", "deploy")
+    with acting(role=Role.OPERATOR), pytest.raises(SwarmError, match="creating a service needs the deployer role"):
+        await swarm.rollbacks.undo_deploy("shop", "first", force=False)
+    with acting():
+        (step,) = await swarm.rollbacks.undo_deploy("shop", "second", force=False)
+    assert step.is_recreated and swarm.service().spec == service_spec(placement=ON_WORKERS)
+
+
 async def test_an_operator_can_roll_back_a_service_that_keeps_its_port(swarm):
     await swarm.create(publishing(published=8080))
     with acting("port=8080"):

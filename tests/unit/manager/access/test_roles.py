@@ -173,7 +173,8 @@ async def test_an_operator_may_undo_a_deploy_but_not_replace_its_record(api):
         in (await expect_error(client.services.update(service, scaled, deploy_id="2"))).message
     )
     with acting_as(Principal("otto", (grant("operator", "shop"),), method="/swarmpy.api.v1.Control/RollbackStack")):
-        await RollbacksApi(GuardedStore(api.store, (check_roles,), ()), api.clock).undo_deploy("shop", "r", force=False)
+        rollbacks = RollbacksApi(GuardedStore(api.store, (check_roles,), ()), api.clock, bytes)
+        await rollbacks.undo_deploy("shop", "r", force=False)
     assert (await client.services.get("shop_web")).service.spec == first.spec
 
 

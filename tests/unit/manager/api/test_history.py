@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+from contextlib import asynccontextmanager
+
+import pytest
 from msgspec.structs import replace
 
 from swarmpy.api.v1 import control_pb2 as pb
@@ -12,7 +15,7 @@ from swarmpy.manager.orchestrator.payloads import unused_payloads
 from swarmpy.manager.store.tables import DEPLOY_RECORDS, SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
-from swarmpy.model.spec.rollout import RolloutPolicy
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.spec.service_spec import (
     FileReference,
     ServiceMode,
@@ -21,8 +24,76 @@ from swarmpy.model.states import ModeKind, UpdateState
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.service import RegistryAuth, SourceRevision, UpdateStatus
 from tests.support.api import expect_error
-from tests.support.history import cluster, spec
+from tests.support.history import COMPLETED, cluster, spec
 from tests.support.store import put
+
+KEY = (FileReference(source="key"),)
+
+
+async def rotate(c, data):
+    await c.call("UpdateSecret", ref="key", spec=types.SecretSpec(name="key", data=data))
+
+
+def running(c, name="web"):
+    """Return a service's image and the version of its secret."""
+    container = c.get(name).spec.task.container
+    return container.image, int(container.secrets[0].payload.rpartition(".")[2])
+
+
+@asynccontextmanager
+async def rotated_after_two_deploys(status=COMPLETED):
+    async with cluster() as c:
+        await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"leaked"))
+        await c.apply(spec("app:1", secrets=KEY), spec("old", "old", secrets=KEY), deploy_id="a")
+        await c.apply(spec("app:2", secrets=KEY), deploy_id="b", status=status)
+        await c.call("RemoveService", ref="old", deploy_id="b")
+        await rotate(c, b"two")
+        await put(c.api.store, SERVICES, replace(c.get(), update_status=status))
+        yield c
+
+
+@pytest.mark.parametrize(("number", "expected"), [(1, ("app:1", 2)), (2, ("app:2", 1))])
+async def test_a_rollback_keeps_a_rotation_unless_that_is_all_that_it_undoes(number, expected):
+    async with rotated_after_two_deploys() as c:
+        warnings = (await c.roll_back(number)).warnings
+        assert running(c) == expected
+        assert any("not its latest" in warning for warning in warnings) == (number == 2)
+
+
+async def test_a_rotation_is_kept_across_later_deploys_unless_it_was_rolled_back():
+    async with rotated_after_two_deploys() as c:
+        await c.apply(spec("app:3", secrets=KEY))
+        await c.roll_back(2)
+        assert running(c) == ("app:2", 2)
+    async with rotated_after_two_deploys() as c:
+        await c.roll_back(2)
+        await c.roll_back(1)
+        assert running(c) == ("app:1", 1)
+
+
+async def test_stack_rollback_keeps_a_later_rotation_and_needs_no_force():
+    async with rotated_after_two_deploys() as c:
+        assert await c.undo() == {"old": "", "web": ""}
+        assert (running(c), running(c, "old")) == (("app:1", 2), ("old", 2))
+
+
+async def test_the_rollback_of_an_unfinished_update_keeps_a_rotation():
+    async with rotated_after_two_deploys(UpdateStatus(state=UpdateState.PAUSED)) as c:
+        await c.call("UpdateService", service_id=c.get().id, version=c.get().version, rollback=True)
+        assert running(c) == ("app:1", 2)
+
+
+async def test_a_recreated_service_has_its_credentials_and_no_hook():
+    auth = RegistryAuth(registry="old.example", username="ci", password="secret")
+    old = spec("old.example/app:1", "old")
+    async with cluster() as c:
+        await c.apply(spec("app:1"), spec("spare", "spare"), deploy_id="a")
+        await c.apply(replace(old, release=RolloutPolicy(before_update=UpdateHook(("migrate",)))), auth=auth)
+        await c.call("RemoveService", ref="old", deploy_id="b")
+        await c.api.remove("spare")
+        assert await c.undo() == {"old": ""}
+        assert c.get("old").spec == old
+        assert c.view().get(SERVICE_VERSIONS, f"{c.get('old').id}.1").pull_auth == auth
 
 
 async def test_history_keeps_ten_versions_and_scaling_adds_none():
@@ -110,7 +181,8 @@ async def test_history_keeps_old_secret_data_without_preventing_the_secrets_remo
         await c.call("CreateSecret", spec=types.SecretSpec(name="key", data=b"one"))
         await c.apply(spec("app:1", secrets=(FileReference(source="key"),)))
         first = c.get().spec
-        await c.call("UpdateSecret", ref="key", spec=types.SecretSpec(name="key", data=b"two"))
+        await c.apply(spec("app:2"))
+        await rotate(c, b"two")
         await c.apply(spec("app:3"), spec("app:4"))
         await c.reap_versions()
         assert unused_payloads(c.view()) == []
@@ -145,12 +217,12 @@ async def test_stack_rollback_undoes_one_deploy_and_removes_nothing():
             "api": "",
             "web": "",
             "new": "the deploy created it",
-            "old": "the deploy removed it",
+            "old": "",
             "seed": "it is a job, which would run again",
         }
         assert [c.get(name).spec for name in ("web", "api", "db")] == [spec("app:1", replicas=9), first[1], first[2]]
         assert "already rolled back" in (await expect_error(c.undo())).message
-        for name in ("web", "api", "db", "new", "seed"):
+        for name in ("web", "api", "db", "new", "seed", "old"):
             await c.api.remove(name)
         assert not c.view().all(DEPLOY_RECORDS)
         assert (await expect_error(c.undo())).code is Code.NOT_FOUND
@@ -161,7 +233,7 @@ async def test_a_deploy_that_only_removes_a_service_is_the_latest_deploy():
         await c.apply(spec("app:1"), spec("old", "old"), deploy_id="a")
         await c.apply(spec("app:2"), deploy_id="b")
         await c.call("RemoveService", ref="old", deploy_id="c")
-        assert await c.undo() == {"old": "the deploy removed it"}
+        assert await c.undo() == {"old": ""}
         assert c.get().spec == spec("app:2")
 
 

@@ -171,7 +171,7 @@ async def test_a_rollback_restores_files_that_a_pruning_deploy_has_dropped(shop)
     await prove_good(shop.api, "shop_web")
     assert len(shop.secrets()) == secrets - 1
     await shop.run(f"{PLAN} --prune")
-    assert "not its latest" not in await shop.run("stack rollback -d shop")
+    assert "not its latest" not in await shop.run("stack rollback -d --force shop")  # without `old` and its file
     assert shop.service().spec == before
     await shop.run("stack rm -d shop")
     assert not shop.secrets()

@@ -273,4 +273,5 @@ async def test_a_rollback_that_cannot_undo_a_rename_fails(project):
     await deploy_with_data(project)
     write(project, database=DB)
     await project.deploy("--prune shop")
-    assert "no service of stack shop was rolled back" in (await project.run("stack rollback -d shop", status=1)).err
+    assert "shop_database has taken its place" in (await project.run("stack rollback -d shop", status=1)).err
+    assert "no service of stack shop was rolled" in (await project.run("stack rollback -d -f shop", status=1)).err

@@ -1,10 +1,12 @@
-"""`stack rollback` refuses to restore a version that needs a removed service, and the earlier files restart nothing."""
+"""`stack rollback` creates removed services again or is refused, and the earlier files restart nothing."""
 
 import pytest
+from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import NODES
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.model.cluster.node import Node, NodeDescription
-from swarmpy.model.states import NodeState
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.support.users import prove_good
 
@@ -32,87 +34,85 @@ async def deploy(project, flags="--prune", text="-", **services):
 
 async def refusal(project):
     revision = project.api.store.revision
-    error = (await project.run("stack rollback -d --force shop", status=1)).err
-    assert project.api.store.revision == revision and "deploy the earlier Compose file with --prune" in error
+    error = (await project.run("stack rollback -d shop", status=1)).err
+    assert project.api.store.revision == revision and "Deploy the earlier Compose file with --prune" in error
     return error
 
 
 @pytest.mark.parametrize(
-    "keys",
+    ("worker", "web_before", "web_after"),
     [
-        "environment: [DB=NAME]",
-        "environment: [USER=postgres, 'URL=postgres://postgres:x@NAME:5432/postgres']",
-        "command: [serve, --db=tasks.NAME]",
-        *USES_FILE,
+        ("", "environment: [QUEUE_DRIVER=worker]", "environment: [QUEUE_DRIVER=sync]"),
+        ("volumes: [data:/d]", "volumes: [data:/d]", "volumes: [data:/d]"),
+        ("ports: ['8080:80']", "", "ports: ['8080:80']"),
+        (ROUTE, "", ROUTE),
     ],
 )
-async def test_a_version_that_names_a_renamed_service_is_not_restored(project, keys):
-    await deploy(project, text="host postgres;", postgres=DB, web=f"image: web, {keys.replace('NAME', 'postgres')}")
-    await deploy(project, text="host db;", db=DB, web=f"image: web, {keys.replace('NAME', 'db')}")
-    assert "shop_postgres was removed, and the earlier version of shop_web refers to it as `postgres`" in await refusal(
-        project
-    )
-
-
-@pytest.mark.parametrize(
-    ("before", "after", "reason"),
-    [
-        ({"cache": "image: cache", "web": "image: 'web:1', depends_on: [cache]"}, {}, "depends on it"),
-        ({"postgres": DB, "web": "image: 'web:1'"}, {"db": DB}, "although shop_db has taken its place"),
-        (
-            {"old": f"image: old, {ROUTE}", "web": "image: 'web:1'"},
-            {"web": f"image: 'web:2', {ROUTE}"},
-            "drop the route",
-        ),
-        (
-            {"cache": "image: cache, networks: {default: {aliases: [kv]}}", "web": "image: web, environment: [A=kv]"},
-            {},
-            "refers to it as `kv`",
-        ),
-    ],
-)
-async def test_other_signs_that_a_removed_service_is_needed(project, before, after, reason):
-    await deploy(project, **before)
-    await deploy(project, **{"web": "image: 'web:2'", **after})
-    assert reason in await refusal(project)
-
-
-async def test_a_dependency_counts_after_a_rollback_of_another_service(project):
-    await deploy(project, api="image: 'api:1'", web="image: 'web:1'")
-    await deploy(project, api="image: 'api:2'", cache="image: cache", web="image: 'web:2', depends_on: [cache]")
-    await project.run("service rollback -d shop_api")
-    await prove_good(project.api, "shop_api")
-    await deploy(project, api="image: 'api:1'", web="image: 'web:3'")
-    assert "depends on it" in await refusal(project)
-
-
-async def test_a_service_that_a_user_has_removed_after_the_deploy_counts(project):
-    await deploy(project, cache="image: cache", web="image: web, environment: [CACHE=cache]")
-    await deploy(project, flags="", web="image: web")
-    await project.run("service rm shop_cache")
-    assert "service shop_cache was removed" in await refusal(project)
-
-
-@pytest.mark.parametrize(
-    ("before", "after"),
-    [
-        ({"admin": "image: admin, depends_on: [web]", "web": "image: 'web:1', environment: [URL=/admin]"}, {}),
-        ({"job": "image: job, deploy: {mode: replicated-job}", "web": "image: 'web:1', depends_on: [job]"}, {}),
-        (
-            {"worker": "image: 'web:1', command: work", "web": "image: 'web:1'"},
-            {"jobs": "image: 'web:2', command: work"},
-        ),
-        (
-            {"postgres": DB, "web": "image: 'web:1', environment: [DB=postgres]"},
-            {"db": f"{DB}, networks: {{default: {{aliases: [postgres]}}}}"},
-        ),
-    ],
-)
-async def test_a_removed_service_that_is_not_needed_is_no_reason_to_refuse(project, before, after):
-    await deploy(project, **before)
-    await deploy(project, web="image: 'web:2'", **after)
+async def test_a_removed_service_returns_with_the_earlier_versions(project, worker, web_before, web_after):
+    await deploy(project, worker=f"image: worker, {worker}", web=f"image: 'web:1', {web_before}")
+    before = project.specs
+    await deploy(project, web=f"image: 'web:2', {web_after}")
     done = await project.run("stack rollback -d shop")
-    assert project.images["shop_web"] == "web:1" and "service rm shop_db" not in done.out
+    assert done.out == "Rolling back service shop_web\nRecreating service shop_worker\n"
+    assert project.specs == before
+
+
+@pytest.mark.parametrize(
+    ("old", "new"),
+    [
+        (DB, "image: 'other:1', volumes: [data:/d]"),
+        ("image: old, ports: ['8080:80']", "image: new, ports: ['8080:80']"),
+        ("image: 'app:1', command: schedule", "image: 'app:2', command: schedule"),
+    ],
+)
+@pytest.mark.parametrize("remedy", ["--force", "--prune"])
+async def test_a_replaced_service_does_not_return_beside_its_successor(project, old, new, remedy):
+    await deploy(project, old=old, web="image: 'web:1'")
+    await deploy(project, new=new, web="image: 'web:2'")
+    assert "shop_old, which cannot be created again because shop_new has taken its place" in await refusal(project)
+    if remedy == "--force":
+        assert "Skipping service shop_old" in (await project.run("stack rollback -d --force shop")).out
+    else:
+        await deploy(project, old=old, web="image: 'web:1'")
+    assert project.images["shop_web"] == "web:1"
+    assert project.specs.keys() == {"shop_web", "shop_new" if remedy == "--force" else "shop_old"}
+
+
+async def test_a_service_does_not_return_while_another_writes_to_its_data(project):
+    await deploy(project, old=DB, web="image: 'web:1'")
+    await deploy(project, web="image: 'web:2', volumes: [data:/d]")
+    assert "shop_web has taken its place" in await refusal(project)
+    await project.run("stack rollback -d --force shop")
+    assert project.images == {"shop_web": "web:1"}
+
+
+async def test_a_service_with_data_returns_only_once_its_task_has_stopped(project):
+    await deploy(project, old=DB, web="image: 'web:1'")
+    (old,) = project.api.store.view().find(SERVICES, "name", "shop_old")
+    await deploy(project, web="image: 'web:2'")
+    task = Task(id="t", service_id=old.id, spec_version=1, slot=1, node_id="a", state=TaskState.RUNNING)
+    await put(project.api.store, TASKS, task)
+    assert "has not stopped yet" in await refusal(project)
+    await put(project.api.store, TASKS, replace(project.api.store.view().get(TASKS, "t"), state=TaskState.SHUTDOWN))
+    assert "Recreating service shop_old" in (await project.run("stack rollback -d shop")).out
+
+
+async def test_a_service_whose_network_was_pruned_does_not_return(project):
+    project.write("services: {web: {image: web}, old: {image: old, networks: [back]}}\nnetworks: {back: }")
+    await project.deploy("shop")
+    await deploy(project, web="image: 'web:2'")
+    assert "because network " in await refusal(project)
+
+
+@pytest.mark.parametrize("keys", ["deploy: {mode: replicated-job}", "restart: on-failure"])
+async def test_a_removed_migration_is_not_run_again(project, keys):
+    await deploy(project, seed=f"image: seed, {keys}", web="image: 'web:1'")
+    (seed,) = project.api.store.view().find(SERVICES, "name", "shop_seed")
+    task = Task(id="t", service_id=seed.id, spec_version=1, slot=1, state=TaskState.COMPLETE)
+    await put(project.api.store, TASKS, task)
+    await deploy(project, web="image: 'web:2'")
+    assert "Skipping service shop_seed" in (await project.run("stack rollback -d shop")).out
+    assert project.images == {"shop_web": "web:1"}
 
 
 @pytest.mark.parametrize("is_swap", [False, True])
