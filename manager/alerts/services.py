@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Final
 
+from swarmpy.compose.permissions import describe_denied, how_to_allow
 from swarmpy.manager.alerts import advice, programs, shortages
 from swarmpy.manager.alerts.backups import restore_advice
 from swarmpy.manager.alerts.failed_loops import AuxiliaryLoop, LoopFailures
@@ -54,6 +55,7 @@ def service_issues(observed: Observations) -> Iterator[Finding]:
             continue
         yield from _check_data(view, service, now)
         yield from _check_starts(view, service)
+        yield from _check_permissions(service)
         yield from _check_awaited_loop(service, observed.loop_failures)
         yield from _check_pull(observed, service)
         if service.spec.routes:
@@ -195,6 +197,13 @@ def _check_starts(view: StoreView, service: Service) -> Iterator[Finding]:
     if (stopped := find_stopped_task(service, tasks)) is not None:
         summary, found = "has exited, and is not restarted", advice.for_exited_service(service, stopped)
         yield new_issue(Condition.SERVICE_EXITED, service, summary, found, since=stopped.status_at)
+
+
+def _check_permissions(service: Service) -> Iterator[Finding]:
+    if dropped := service.spec.file_defaults.dropped_permissions:
+        cause = f"no node allowed {describe_denied(dropped)} when it was deployed"
+        found = advice.IssueAdvice(cause, f"remove the setting from its file, or {how_to_allow(dropped)}")
+        yield new_issue(Condition.PERMISSION_MISSING, service, "runs without what its file asks for", found)
 
 
 def _check_awaited_loop(service: Service, failures: LoopFailures) -> Iterator[Finding]:

@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from typing import Any
 
+from swarmpy.compose.permissions import permission_problems
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.stacks import stack_of
@@ -20,11 +21,12 @@ from swarmpy.manager.api.scale_checks import check_database_replicas
 from swarmpy.manager.api.secret_variables import variable_problems
 from swarmpy.manager.api.service_checks import check_feature_levels, port_conflicts
 from swarmpy.manager.images.limits import check_image_exists
-from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, Table
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.replaced_mounts import storage_by_target
+from swarmpy.model.placement.required_capabilities import needed_permissions
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
 from swarmpy.model.workload.project_files import changed_directories, check_file_changes
@@ -87,6 +89,8 @@ def _service_conflicts(
     yield from dns_conflicts(view, spec, stored)
     yield from rename_conflicts(view, spec, before, others, empty_directories)
     yield from variable_problems(view, spec)
+    if needed_permissions(spec.task.container.isolation):
+        yield from permission_problems(spec, stored, [node.description.capabilities for node in view.all(NODES)])
     if stored is None or stored.task.container.image != spec.task.container.image:
         yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)
     yield from _raised("mode.replicas", check_database_replicas, view, before, spec)

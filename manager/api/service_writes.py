@@ -127,6 +127,7 @@ def create_service(
     origin = VersionOrigin(user=current_caller().user, source=options.source)
     rules = rules_after_write(None, wanted)
     service = msgspec.structs.replace(service, origin=origin, baseline=options.baseline, port_rules=rules)
+    service = msgspec.structs.replace(service, is_on_trial=bool(deploy_id) and spec.file_defaults.lacks_restart_policy)
     record_deploy(tx, deploy_id, None, service, now_s)
     return tx.create(SERVICES, update_job_runs(tx, service)), warnings
 

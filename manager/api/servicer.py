@@ -7,6 +7,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import Any, Final, Protocol, cast
 
+from msgspec.structs import replace
+
 from swarmpy import __version__
 from swarmpy.api.v1 import control_pb2 as pb
 from swarmpy.api.v1 import control_pb2_grpc, node_pb2, node_pb2_grpc
@@ -304,7 +306,8 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def UpdateService(self, request: pb.UpdateServiceRequest, context: Any) -> pb.UpdateServiceResponse:
         _refuse_old_client(not request.rollback and request.client_level < features.LAST_LEVEL)
         if not request.rollback and request.client_level < features.LEVEL:
-            levels = required_levels(self._services.get(request.service_id).spec)
+            # Every service of a stack has `omitted.file_defaults`, whose loss only makes it look like one from 0.9.0.
+            levels = required_levels(replace(self._services.get(request.service_id).spec, omitted=None))
             _refuse_old_client(any(level > request.client_level for _, level in levels))
         spec, empty_directories = (None, ()) if request.rollback else await self._examined_spec(request)
         service, warnings = await self._services.update(

@@ -25,12 +25,15 @@ from swarmpy.manager.deploys.steps import DeployState, Probe, Step, Write
 from swarmpy.manager.orchestrator.proof import REPORT_WAIT_S
 from swarmpy.manager.policy.route_handovers import end_finished_handover
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
+from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching, next_or_deadline
 from swarmpy.model.deploys.deploy_run import STAGING_TIMEOUT_S, DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.workload.run_once import has_passed_trial
+from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.util.clock import Clock, ClockJumpDetector
 
 INTERVAL_S: Final = 1.0
@@ -86,6 +89,8 @@ class DeployController:
             await self._store.update_each(_obsolete_staged_ids(self._store.view()), _delete_staged)
             handovers = [row.id for row in self._store.view().all(ROUTE_HANDOVERS)]
             await self._store.update_each(handovers, end_finished_handover)
+            trials = _trials_outside_deploys(self._store.view())
+            await self._store.update_each([service.id for service in trials], _end_passed_trial)
             view = self._store.view()
             unsettled = [row for row in view.all(STACK_DEPLOYS) if not row.ended_at or _has_no_stack(view, row)]
             self._renew_staging_deadlines(unsettled)
@@ -93,7 +98,8 @@ class DeployController:
                 async with self._failing_only(deploy_id):
                     await self._store.update(partial(self._settle, deploy_id))
             interval_s = min(map(_interval_s, unsettled), default=INTERVAL_S)
-            deadline_s = self._clock.monotonic() + interval_s if unsettled or handovers else None
+            is_waiting = unsettled or handovers or any(map(_awaits_verdict, trials))
+            deadline_s = self._clock.monotonic() + interval_s if is_waiting else None
             await next_or_deadline(watch, self._clock, deadline_s)
 
     @asynccontextmanager
@@ -220,6 +226,22 @@ def _misrouted_service_ids(view: StoreView) -> list[str]:
 def _toggle_traffic(tx: Transaction, service_id: str) -> None:
     if (service := tx.get(SERVICES, service_id)) is not None:
         tx.update(SERVICES, replace(service, is_out_of_traffic=not service.is_out_of_traffic))
+
+
+def _trials_outside_deploys(view: StoreView) -> list[Service]:
+    """Return the services that are on trial, although no deploy of their stack is running."""
+    busy = {deploy.stack for deploy in view.all(STACK_DEPLOYS) if deploy.is_active}
+    return [service for service in view.all(SERVICES) if service.is_on_trial and service.stack not in busy]
+
+
+def _end_passed_trial(tx: Transaction, service_id: str) -> None:
+    service = tx.get(SERVICES, service_id)
+    if service is not None and has_passed_trial(service, tx.find(TASKS, "service_id", service_id)):
+        tx.update(SERVICES, replace(service, is_on_trial=False))
+
+
+def _awaits_verdict(service: Service) -> bool:
+    return service.current_verdict is None or service.current_verdict.state is VerdictState.PENDING
 
 
 def _has_no_stack(view: StoreView, deploy: StackDeploy) -> bool:

@@ -64,7 +64,14 @@ from swarmpy.model.workload.rollout_progress import (
     requested_action,
 )
 from swarmpy.model.workload.rollout_status import RolloutAction
-from swarmpy.model.workload.run_once import has_finished_a_batch, may_run_once, must_keep_running, restart_policy
+from swarmpy.model.workload.run_once import (
+    RESTART_ADVICE,
+    has_finished_a_batch,
+    may_run_once,
+    must_keep_running,
+    restart_policy,
+    sign_of_server,
+)
 from swarmpy.model.workload.second_tries import EARLY_S
 from swarmpy.model.workload.service import Service, UpdateStatus
 from swarmpy.model.workload.slot_id import SlotId
@@ -300,12 +307,17 @@ def _has_half_initialized_data(context: ServiceContext, slot: JudgedSlot) -> Fin
 
 
 def _has_run_once(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    return _GOOD if slot.head is slot.last and _is_finished(context.service, slot.head) else None
+    if slot.head is not slot.last or not _is_finished(context.service, slot.head):
+        return None
+    if not (sign := sign_of_server(context.service)):
+        return _GOOD
+    text = f"task {slot.head.slot_id} exited with code 0 and is not run again, but the service has {sign}"
+    return Finding(VerdictState.BAD, Reason.EXITED_EARLY, f"{text}: {RESTART_ADVICE}")
 
 
 def _is_not_restarted(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     service, head = context.service, slot.head
-    if not has_given_up(head, service.spec.restart) or is_retried(head, service):
+    if not has_given_up(head, service.restart) or is_retried(head, service):
         return None
     text = describe_given_up(service, head.slot_id, head.error or head.desired_reason or head.message)
     return Finding(VerdictState.BAD, Reason.NOT_RESTARTED, text, advice=_advice(service, head.status_reason))

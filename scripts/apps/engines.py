@@ -118,6 +118,8 @@ class Swarmpy:
         }
 
     async def deploy(self, project: Shell, *, pull: str = "", prune: bool = False) -> str:
+        if pull:  # as under Compose, a service with data keeps its image until the user asks
+            await project.run("swarmpy", "stack", "deploy", "--resolve-image=always", project.directory.name, pull)
         builds = "build:" in (project.directory / "compose.yaml").read_text()
         options = (["--build"] if builds else []) + (["--prune"] if prune else [])
         return await project.run("swarmpy", "stack", "deploy", *options, project.directory.name)

@@ -123,10 +123,10 @@ class _Wiki:
         async with self._writing():
             await asyncio.sleep(10 * _WRITE_INTERVAL_S)
             await self._change_only_the_tag(17, 18)
-            await self._upgrade_with_writers(commands[1], commands[-2])
-            await self._type(commands[:-1])
+            await self._upgrade_with_writers(commands[1], commands[-3])
+            await self._type(commands[:-2])
             self._before_update = set(self._acknowledged)
-            await self._type(commands[-1:])
+            await self._type(commands[-2:])
         await self._change_only_the_tag(18, 17)
         return await self._count(major=18)
 

@@ -27,9 +27,7 @@ class Difference:
         return project in self.projects and event in self.events and check in self.checks
 
 
-INTENDED_DIFFERENCES: Final = (
-    Difference("A deploy follows the tag", ["prometheus", "node-red"], ["moved-tag"], ["uptime"]),
-)
+INTENDED_DIFFERENCES: Final = ()
 """The rows of the table in docs/reference/compose.md that make a check fail."""
 
 

@@ -28,9 +28,9 @@ and methods are public only where the manual shows them."""
 _OTHER_TYPES: Final = """
     AuditPage BackupPoint BackupStatus BackupTarget CallerIdentity CertificateStatus ClientTransport Clock Cluster
     ClusterSpec Config ContainerAttachment ContainerConfig ContainerFigures ContainerProcess ContainerSession
-    CreatedBundle CreatedToken DrainImpact EdgeNodeStatus FileChange FileStat FileTree FoundImage HistoryEntry
-    ImageBlob ImageDetail ImageUpload Issuer JoinTokens KnownNetworks LocalImage LocalVolume LostData MeshImpact
-    Network Node NodeClient NodeDescription NodeEvent NodeStats NodeVerdict OmittedSettings PathLocations
+    CreatedBundle CreatedToken DrainImpact EdgeNodeStatus FileChange FileDefaults FileStat FileTree FoundImage
+    HistoryEntry ImageBlob ImageDetail ImageUpload Issuer JoinTokens KnownNetworks LocalImage LocalVolume LostData
+    MeshImpact Network Node NodeClient NodeDescription NodeEvent NodeStats NodeVerdict OmittedSettings PathLocations
     PendingLogin PullStep PulledImage RegisteredImage RegistryAuth RemovedImages RepositoryAccess RestartRule
     RouteStatus RunningTask SavedBackup Secret Service ServiceStats ServiceVersion SlotProgress SourceRevision
     SpecCheck StackDeploy StackObject StackRestorePlan StackRollbackStep StatsPoint SwarmImage SwarmImageStatus

@@ -159,6 +159,7 @@ if TYPE_CHECKING:
     from swarmpy.model.spec.service_spec import ContainerSpec as ContainerSpec
     from swarmpy.model.spec.service_spec import DeviceMapping as DeviceMapping
     from swarmpy.model.spec.service_spec import EndpointSpec as EndpointSpec
+    from swarmpy.model.spec.service_spec import FileDefaults as FileDefaults
     from swarmpy.model.spec.service_spec import FileReference as FileReference
     from swarmpy.model.spec.service_spec import Healthcheck as Healthcheck
     from swarmpy.model.spec.service_spec import Isolation as Isolation
@@ -291,7 +292,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.spec.secret": "Secret SecretSpec",
     "swarmpy.model.workload.service": "RegistryAuth Service ServiceVersion SourceRevision",
     "swarmpy.model.spec.service_spec": (
-        "ContainerSpec DeviceMapping EndpointSpec FileReference Healthcheck Isolation LogDriver Mount "
+        "ContainerSpec DeviceMapping EndpointSpec FileDefaults FileReference Healthcheck Isolation LogDriver Mount "
         "NetworkAttachment OmittedSettings Placement PortSpec Resources RestartPolicy Schedule ServiceMode "
         "ServiceSpec TaskSpec Ulimit UpdateConfig"
     ),

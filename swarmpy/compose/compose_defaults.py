@@ -14,8 +14,10 @@ from swarmpy.compose.diagnostics import StackDiagnostics
 from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.order import StackService
 from swarmpy.compose.service.container import child_mapping
-from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.allowlist.changes import with_fields
+from swarmpy.model.spec.service_spec import FileDefaults, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
+from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.run_once import looks_like_default, with_restart_condition
 
 
@@ -37,6 +39,28 @@ def with_restart_default(service: StackService, deployed: ServiceSpec | None) ->
     if not _may_run_once(service) or (deployed is not None and deployed.task.restart.condition is not condition):
         return spec
     return with_restart_condition(spec, condition)
+
+
+def with_file_defaults(
+    service: StackService, deployed: ServiceSpec | None, dropped: tuple[str, ...], *, has_safe_defaults: bool
+) -> ServiceSpec:
+    """Return the spec with its `FileDefaults`, and with the deployed replica count if the file has never stated one.
+
+    Args:
+        dropped: the permissions that the service runs without.
+    """
+    spec, deploy = service.spec, child_mapping(_keys(service), "deploy")
+    stated = spec.mode.replicas if "replicas" in deploy and deploy["replicas"].value not in (None, "") else None
+    if deployed is None:
+        is_undecided = has_safe_defaults and not (spec.mode.kind.is_job or _may_run_once(service))
+    else:
+        is_undecided = deployed.file_defaults.lacks_restart_policy
+        scaled = with_fields(spec, deployed, ("mode.replicas",))
+        is_left_out = stated is None and deployed.file_defaults.replicas is None
+        if is_left_out and scaled != spec and not validate_service(scaled):  # such as a new `at_most_one`
+            spec = scaled
+    lacks_policy = is_undecided and "restart_policy" not in deploy
+    return spec.with_file_defaults(FileDefaults(stated, lacks_policy, dropped_permissions=dropped))
 
 
 def _may_run_once(service: StackService) -> bool:

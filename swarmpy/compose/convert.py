@@ -88,6 +88,7 @@ class ConvertedStack:
     remarks: tuple[str, ...] = ()
     ambiguous_volumes: tuple[AmbiguousVolume, ...] = ()
     images: tuple[StackImage, ...] = ()
+    is_for_swarm: bool = False
 
 
 def convert(
@@ -122,7 +123,7 @@ def convert(
     """
     check_stack_name(stack)
     found = chain(found, check_schema(document), unquoted_number_warnings(document))
-    diagnostics = StackDiagnostics(found, is_for_swarm=_is_for_swarm(document))
+    diagnostics = StackDiagnostics(found, is_for_swarm=(is_for_swarm := _is_for_swarm(document)))
     diagnostics.raise_if_structural()
     environ = WatchedVariables(environ, variable_warnings or {}, diagnostics)
     services = child_mapping(document.mapping, "services")
@@ -149,7 +150,7 @@ def convert(
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
     required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
     images = group_builds(stack, builds, converted)
-    return ConvertedStack(converted, attached_networks, required_data, remarks, ambiguous, images)
+    return ConvertedStack(converted, attached_networks, required_data, remarks, ambiguous, images, is_for_swarm)
 
 
 def check_stack_name(stack: str) -> None:

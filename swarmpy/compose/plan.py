@@ -211,7 +211,7 @@ def _retry_reason(service: Service, tasks: Collection[Task]) -> str:
         return "" if awaited_action(service) is RolloutAction.RESUME else "its update is paused"
     latest = {task.slot_id: task for task in sorted(tasks, key=lambda task: task.created_at)}
     occupied = {task.slot_id for task in tasks if task.is_wanted}
-    lost = [slot for slot, task in latest.items() if slot not in occupied and has_given_up(task, service.spec.restart)]
+    lost = [slot for slot, task in latest.items() if slot not in occupied and has_given_up(task, service.restart)]
     return f"task {min(lost)} is no longer restarted" if lost else ""
 
 

@@ -18,6 +18,7 @@ from swarmpy.deploy.adopt_compose.adopted_specs import apply_adoption
 from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.discovery import check_discovery
+from swarmpy.deploy.file_defaults import apply_file_defaults
 from swarmpy.deploy.networks import refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
@@ -48,6 +49,7 @@ async def check_stack(
     """
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
+    request = replace(request, desired=await apply_file_defaults(listener, client, cluster, request.desired, existing))
     adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
         request = await apply_adoption(listener, request, adoption, existing, resolver)

@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
-from typing import TYPE_CHECKING
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from swarmpy.compose.diff.diff import replaces_tasks
+from swarmpy.compose.diff.equivalence import normalize_image
 from swarmpy.compose.plan import DeployAction, DeployStep
-from swarmpy.compose.pull_policy import keeps_digest
+from swarmpy.compose.pull_policy import PullPolicy, effective_policy, has_followed, keeps_digest
+from swarmpy.compose.refusals import deploy_error, locate
 from swarmpy.compose.vanished_images import can_vanish
+from swarmpy.compose.warning_format import join_words
 from swarmpy.deploy.image_resolver import with_image
 from swarmpy.deploy.node_images import digests_on_nodes
 from swarmpy.deploy.state import task_nodes, vanished_warning
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, Problem, SwarmError
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.spec.service_spec import IMAGE_LABEL
 from swarmpy.model.spec.swarm_image import is_swarm_image
-from swarmpy.model.storage.engines import is_official
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.registry.reference import is_from_tag, parse_reference
 
@@ -30,6 +35,45 @@ if TYPE_CHECKING:
     from swarmpy.deploy.request import DeployRequest
     from swarmpy.model.spec.service_spec import ServiceSpec
     from swarmpy.model.workload.service import Service
+
+_FOLLOWED: Final = Problem(
+    "task.container.image",
+    "the tag has moved, and earlier deploys have followed it, but a service with data now keeps its image unless its "
+    "file asks for the new one: add `pull_policy: always` to keep following the tag, or `pull_policy: missing` to stay",
+)
+
+
+@dataclass(frozen=True)
+class _TagGroup:
+    """The services of a stack's files that name one tag, including any that this deploy leaves out.
+
+    Attributes:
+        images: by short name, the image that a service has or, if it is new, that last ran on its data.
+        owners: the short names of the services with data.
+    """
+
+    services: Sequence[StackService]
+    images: Mapping[str, str]
+    owners: Collection[str]
+
+    @cached_property
+    def policies(self) -> set[PullPolicy]:
+        return {effective_policy(service.spec, service.pull_policy) for service in self.services}
+
+    @property
+    def stays_by_default(self) -> bool:
+        return bool(self.owners) and self.policies == {PullPolicy.DEFAULT}
+
+    def keeps(self, service: StackService) -> bool:
+        """Return whether a service stays. Data holds the group only once an image with this tag has run on it."""
+        tag, images = service.spec.task.container.image, (self.images[short] for short in self.owners)
+        has_data = any(is_swarm_image(image) or is_from_tag(image, tag) for image in images)
+        return keeps_digest(service.spec, service.pull_policy, self.policies, has_data=has_data)
+
+    def shared_image(self, tag: str) -> str:
+        """Return the image for a service that joins the others; empty if none of them has one from the tag."""
+        shorts = (*self.owners, *self.images)
+        return next((self.images[short] for short in shorts if is_from_tag(self.images[short], tag)), "")
 
 
 class KeptImages:
@@ -48,18 +92,37 @@ class KeptImages:
         self._listener, self._client = listener, client
         self._request, self._resolver = request, resolver
         self._unpinned: set[str] = set()  # the names of the services that keep a tag without a digest
+        self._notes: dict[str, list[str]] = {}  # the names of the services that each note is about
+        self._followers: list[StackService] = []  # the services that have followed their tag, and would now stay
+
+    @property
+    def notes(self) -> list[str]:
+        """The lines about images that stay. A deploy prints them last, where the reader of a pipeline's log looks."""
+        return [
+            f"Note: {first}{f', like {join_words(others)},' if others else ''} {text}"
+            for text, (first, *others) in self._notes.items()
+        ]
 
     async def apply(self, stack: ConvertedStack, existing: Iterable[Service]) -> ConvertedStack:
-        """Return the stack with the images that its services keep, and tell the resolver to skip those images."""
-        deployed, services = {service.name: service for service in existing}, []
+        """Return the stack with the images that its services keep, and tell the resolver to skip those images.
+
+        Raises:
+            SwarmError: FAILED_PRECONDITION if a service that has followed its tag would stop doing so.
+        """
+        deployed, chosen = {service.name: service for service in existing}, {s.short: s for s in stack.services}
         await self._repeat_issues(stack, deployed)
-        if self._request.has_resolve_flag:
-            return stack
-        for service in stack.services:
-            if image := await self._kept_image(service, deployed.get(service.spec.name)):
-                self._resolver.skip_lookup(service.spec.name)
-            services.append(replace(service, spec=with_image(service.spec, image)) if image else service)
-        return replace(stack, services=services)
+        by_tag: dict[str, list[StackService]] = {}
+        for service in (chosen.get(declared.short, declared) for declared in self._request.whole or stack.services):
+            if _is_tag(named := service.spec.labels.get(IMAGE_LABEL, "")):
+                by_tag.setdefault(normalize_image(named), []).append(service)
+        for services in by_tag.values():
+            group = await self._read_group(services, deployed, chosen)
+            for service in (service for service in services if service.short in chosen):
+                spec = await self._decide(service, deployed.get(service.spec.name), group)
+                chosen[service.short] = replace(service, spec=spec)
+        if errors := [error for service in self._followers for error in locate(service, [_FOLLOWED])]:
+            raise deploy_error("", self._request.name, (), errors)
+        return replace(stack, services=list(chosen.values()))
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
         """Pin each kept tag without a digest to the nodes' digest, if the deploy replaces the service's tasks anyway.
@@ -77,44 +140,71 @@ class KeptImages:
                 pinned.append(step)
         return pinned
 
-    async def _kept_image(self, service: StackService, deployed: Service | None) -> str:
-        """Return the image that a service keeps; empty if it gets the one that the file names."""
+    async def _read_group(
+        self, services: Sequence[StackService], deployed: Mapping[str, Service], chosen: Collection[str]
+    ) -> _TagGroup:
+        images, owners = {}, []
+        for service in services:
+            image, has_data = "", bool(mounts_of(service.mounted_spec.task).written)
+            if (before := deployed.get(service.spec.name)) is not None:
+                image = before.spec.task.container.image
+                has_data = has_data or bool(mounts_of(before.effective_spec.task).written)
+            elif service.short in chosen and self._may_keep(service):
+                image = (await self._client.services.check(service.spec)).data_image
+                has_data = has_data or bool(image)
+            images[service.short] = image
+            owners += [service.short] if has_data else []
+        return _TagGroup(services, images, owners)
+
+    def _may_keep(self, service: StackService) -> bool:
+        return _is_tag(service.spec.task.container.image) and not self._request.has_resolve_flag
+
+    async def _decide(self, service: StackService, deployed: Service | None, group: _TagGroup) -> ServiceSpec:
         spec = service.spec
-        tag = spec.task.container.image
-        if not tag or "@" in tag or is_swarm_image(tag):
-            return ""
-        has_data = deployed is None or any(
-            mounts_of(version.task).written for version in (service.mounted_spec, deployed.effective_spec)
-        )
-        keeps = keeps_digest(tag, service.pull_policy, has_data=has_data)
-        if deployed is None:
-            old = (await self._client.services.check(spec)).data_image if keeps else ""
-        else:
-            old = deployed.spec.task.container.image
+        if self._may_keep(service) and (image := await self._kept_image(service, deployed, group)):
+            self._resolver.skip_lookup(spec.name)
+            spec = with_image(spec, image)
+        if not spec.has_file_defaults:
+            return spec
+        is_held = True  # a new service has not followed its tag, whether or not its image turns out to have a `VOLUME`
+        if deployed is not None:
+            is_asked = self._request.takes_new_images or deployed.spec.file_defaults.is_image_held
+            is_held = is_asked and group.stays_by_default
+        return spec.with_file_defaults(msgspec.structs.replace(spec.file_defaults, is_image_held=is_held))
+
+    async def _kept_image(self, service: StackService, deployed: Service | None, group: _TagGroup) -> str:
+        """Return the image that a service keeps; empty if it gets the one that the file names."""
+        spec, keeps, old = service.spec, group.keeps(service), group.images[service.short]
+        tag, is_owner = spec.task.container.image, service.short in group.owners
         if keeps and deployed and is_swarm_image(old) and deployed.spec.labels.get(IMAGE_LABEL) == tag:
-            self._note(service, f"keeps its copy of {tag} in the swarm", "the registry's image")
+            self._note(service, group, f"keeps its copy of {tag} in the swarm", "the registry's image")
             return old
-        if not is_from_tag(old, tag) or not (keeps or "@" in old):
+        kept = "keeps its image" if deployed else "gets the image that last ran on its data"
+        # A service with data that changes its tag asks for the latest image. That of the others may be a downgrade.
+        if keeps and not is_from_tag(old, tag) and not (deployed and is_owner):
+            old, kept = group.shared_image(tag), "gets the image of the other services with its tag"
+        if not is_from_tag(old, tag) or not (keeps or (deployed and "@" in old)):
             return ""
-        if "@" not in old:
-            # Pin only official images. Any other image may have been loaded on the nodes by hand, and may be replaced
-            # there.
-            if is_official(tag):
-                self._unpinned.add(spec.name)
-                self._note(service, f"has no digest, so it is unknown whether a newer {tag} exists", "the current one")
-            return old
         latest = await self._resolver.latest(tag)
+        if "@" not in old:
+            if isinstance(latest, str):  # an image that no registry has was loaded by hand, and may be replaced so
+                self._unpinned.add(spec.name)
+                state = f"has no digest, so it is unknown whether a newer {tag} exists"
+                self._note(service, group, state, "the current one")
+            return old
         if isinstance(latest, str) and await self._resolver.is_same_image(spec, old, latest):
             return old
+        is_held_back = isinstance(latest, str) and is_owner and group.stays_by_default
+        if is_held_back and deployed and has_followed(tag, await self._client.services.history(deployed.id)):
+            self._followers.append(service)
         may_have_vanished = keeps if isinstance(latest, str) else latest.code is Code.NOT_FOUND
         if may_have_vanished and await self._resolver.has_vanished(old):
-            command = self._request.upgrade_command(service.short)
+            command = self._upgrade_command(service, group)
             self._listener.warn(await vanished_warning(self._client, with_image(spec, old), deployed, command))
         elif keeps and isinstance(latest, SwarmError):
             self._listener.warn_once(f"Note: it is unknown whether a newer {tag} exists: {latest.message}")
-        elif keeps:
-            kept = "keeps its image" if deployed else "gets the image that last ran on its data"
-            self._note(service, f"{kept}, but a newer {tag} exists", "it")
+        elif keeps and isinstance(latest, str):
+            self._note(service, group, f"{kept}, but a newer {tag} exists ({latest.partition('@')[2][:19]})", "it")
         return old if keeps else ""
 
     async def _repeat_issues(self, stack: ConvertedStack, deployed: Mapping[str, Service]) -> None:
@@ -146,6 +236,16 @@ class KeptImages:
         )
         return await self._resolver.pin(spec)
 
-    def _note(self, service: StackService, state: str, what: str) -> None:
-        command = self._request.upgrade_command(service.short)
-        self._listener.warn(f"Note: {service.spec.name} {state}; to take {what}, run `{command}`")
+    def _note(self, service: StackService, group: _TagGroup, state: str, what: str) -> None:
+        edit = "; to always take it, set `pull_policy: always`" if group.stays_by_default else ""
+        text = f"{state}; to take {what}, run `{self._upgrade_command(service, group)}`{edit}"
+        self._notes.setdefault(text, []).append(service.spec.name)
+
+    def _upgrade_command(self, service: StackService, group: _TagGroup) -> str:
+        """Return the command that moves a service with the others of its tag, except those that ask to stay."""
+        moving = (other for other in group.services if other is service or other.pull_policy is not PullPolicy.MISSING)
+        return self._request.upgrade_command(*(other.short for other in moving))
+
+
+def _is_tag(image: str) -> bool:
+    return bool(image) and "@" not in image and not is_swarm_image(image)

@@ -88,6 +88,8 @@ async def plan_stack(
         ]
         removed += sorted(await unused_data(client, checked))
     steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=prune, tasks=tasks))
+    for note in kept.notes:
+        listener.warn(note)
     report_removals(listener, services, existing, prune=prune)
     for service_name, service in review.plan.services.items():
         for warning in service.warnings:

@@ -1,4 +1,4 @@
-"""The steps that `stack deploy` and `stack plan` share: pin images, drop forbidden privileges, and check volumes."""
+"""The steps that `stack deploy` and `stack plan` share: pin images, keep protections, and check volumes."""
 
 from __future__ import annotations
 
@@ -7,13 +7,11 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from swarmpy.compose.convert import ConvertedStack
-from swarmpy.compose.permissions import drop_forbidden_privileges
 from swarmpy.compose.protection import keep_protection
 from swarmpy.compose.removals import find_removals, find_stopped
 from swarmpy.compose.volume_switch import check_no_switch
 from swarmpy.compose.warning_format import join_words
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.placement.required_capabilities import needed_permissions
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -32,25 +30,6 @@ async def resolve_images(
         replace(service, spec=await resolver.resolve(service.spec, before.get(service.spec.name)))
         for service in services
     ]
-
-
-async def drop_disallowed_settings(
-    listener: MessageListener, client: Client, desired: ConvertedStack
-) -> ConvertedStack:
-    """Return the stack without the privileged settings that no node allows, and warn about each one removed."""
-    if not any(needed_permissions(service.spec.task.container.isolation) for service in desired.services):
-        return desired
-    nodes = [node.description.capabilities for node in await client.nodes.list()]
-    services = []
-    services_by_warning: dict[str, list[str]] = {}
-    for service in desired.services:
-        spec, messages = drop_forbidden_privileges(service.spec, nodes)
-        services.append(replace(service, spec=spec))
-        for message in messages:
-            services_by_warning.setdefault(message, []).append(spec.name)
-    for message, names in services_by_warning.items():
-        listener.warn(f"Warning: {join_words(names)}: {message}")
-    return replace(desired, services=services)
 
 
 def keep_deployed_protection(

@@ -120,7 +120,7 @@ class DeployRequest:
         desired: only the chosen services, if there are any, and what they use.
         data: its secrets and configs, with their contents loaded.
         resolver_factory: creates the `ServiceImageResolver` that resolves image digests and credentials.
-        upgrade_command: returns the command that gives a service the image that its tag has moved to.
+        upgrade_command: returns the command that gives the named services the image that their tag has moved to.
         started_at: the Unix time before the files were read.
         has_resolve_flag: the user has passed `--resolve-image`, which overrides each service's `pull_policy`.
         unset_variables: the variables that the files use but that are not set, and so became empty strings.
@@ -136,7 +136,7 @@ class DeployRequest:
     data: Sequence[StackConfigOrSecret]
     images: StackImages
     resolver_factory: Callable[[Client], ServiceImageResolver]
-    upgrade_command: Callable[[str], str]
+    upgrade_command: Callable[..., str]
     environ: Mapping[str, str] = field(repr=False)
     working_directory: Path
     started_at: float
@@ -241,11 +241,12 @@ def _file_flags(options: DeployOptions) -> list[str]:
     return [*files, *env_files, *(word for profile in options.profiles for word in ("--profile", profile))]
 
 
-def _upgrade_command(options: DeployOptions, service: str) -> str:
-    """Return the command that updates one service to the latest image with the same tag."""
+def _upgrade_command(options: DeployOptions, *services: str) -> str:
+    """Return the command that updates services to the latest image with the same tag."""
     words = ["swarmpy", "stack", "deploy", "--resolve-image", "always", *_file_flags(options)]
     words += ["--with-registry-auth"] if options.with_registry_auth else []
-    return shlex.join([*words, options.name, service])
+    words += ["--allow-commands"] if options.allow_commands else []
+    return shlex.join([*words, options.name, *services])
 
 
 def _migration_options(options: DeployOptions, loaded: LoadedStack, adoption: MigrationOptions) -> MigrationOptions:

@@ -16,7 +16,7 @@ from swarmpy.deploy.databases import check_data_directories
 from swarmpy.deploy.image_check import find_missing_images
 from swarmpy.deploy.images import has_placeholder
 from swarmpy.deploy.packing.platforms import check_runnable
-from swarmpy.deploy.preparation import drop_disallowed_settings, keep_deployed_protection, resolve_images
+from swarmpy.deploy.preparation import keep_deployed_protection, resolve_images
 from swarmpy.deploy.table import find_image_volumes
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.deploys.stack_plan import Severity
@@ -84,9 +84,9 @@ async def review_final(
     completed = await apply_compose_defaults(cluster, resolver, stack, existing)
     if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
         await check_data_directories(resolver, request.name, completed.services, existing)
-    allowed = await drop_disallowed_settings(listener, client, keep_deployed_protection(listener, completed, existing))
-    image_volumes = {} if request.quiet else await find_image_volumes(resolver, allowed.services, existing)
-    review = await review_stack(listener, client, request, allowed, existing, image_volumes)
+    completed = keep_deployed_protection(listener, completed, existing)
+    image_volumes = {} if request.quiet else await find_image_volumes(resolver, completed.services, existing)
+    review = await review_stack(listener, client, request, completed, existing, image_volumes)
     review.raise_errors(request.name)
     return review
 

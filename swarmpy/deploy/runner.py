@@ -54,6 +54,7 @@ class DeployRunner:
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
+        self._image_notes: Sequence[str] = ()
         self._rotated: list[str] = []  # the secrets and configs that got new data
         self._unread_images: set[str] = set()  # the services whose image's `VOLUME` paths no registry has given
 
@@ -93,7 +94,7 @@ class DeployRunner:
         report_next_runs(self._listener, [service.spec for service in self._services])
         if summary:
             self._listener.note(summary)
-        for warning in warnings:
+        for warning in (*warnings, *self._image_notes):
             listener.warn(warning)
         self._databases.report_warnings()
         return DeploySummary(
@@ -180,7 +181,7 @@ class DeployRunner:
         services = self._with_dependencies(
             await with_payloads(client, joined, request.data, payloads, existing), existing
         )
-        self._services, self._existing = services, existing
+        self._services, self._existing, self._image_notes = services, existing, kept.notes
         self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
         report_removals(listener, services, existing, prune=request.prune)
         await self._databases.inspect_before(self._steps)

@@ -43,7 +43,7 @@ def table_rows(plan: DryRunResult, services: Iterable[StackService]) -> dict[str
         service, spec = by_name[name], by_name[name].spec
         tag = spec.labels.get(IMAGE_LABEL, "")
         is_tag = tag and "@" not in tag and not is_swarm_image(spec.task.container.image)
-        if is_tag and keeps_digest(tag, service.pull_policy, has_data=planned.has_data):
+        if is_tag and keeps_digest(spec, service.pull_policy, has_data=planned.has_data):
             behavior = behavior._replace(update=f"{behavior.update}; the image stays until you ask")
         rows[name] = behavior
     return rows

@@ -76,7 +76,7 @@ async def test_a_directory_holds_its_replica_and_moves_into_a_volume_as_the_guid
         await shell(f"{on_server} mount --move /var/opt/away /var/opt/db")
         assert await append(3) == ["1", "2", "3"]
 
-        stop, import_, deploy = guide_commands()
+        stop, import_, deploy, start = guide_commands()
         await shell(stop)
         await swarm.until(is_stopped, what="the task has stopped")
         (tmp_path / "compose.yaml").write_text(f"{STACK.replace('/var/opt/db', 'data')}volumes: {{data: }}")
@@ -84,5 +84,6 @@ async def test_a_directory_holds_its_replica_and_moves_into_a_volume_as_the_guid
             await shell(deploy)
         await shell(import_)
         await shell(deploy)
+        await shell(start)
         assert await append(4) == ["1", "2", "3", "4"]
         await cli("stack", "rm", "shop")

@@ -63,18 +63,20 @@ async def test_failed_import_fails_the_deploy_until_it_is_repeated_or_accepted(t
         await only_task(swarm, "a_db")
         assert (await deploy(swarm, path, DATABASE % "exit 3", check=False)).status
         (issue,) = await issues(swarm, "data_half_initialized")
-        stop, remove, accept = (shlex.split(one)[1:] for one in re.findall("`(.*?)`", issue.fix))
+        stop, remove, start, accept = (shlex.split(one)[1:] for one in re.findall("`(.*?)`", issue.fix))
 
         await cli(*stop)
         await cli(*remove)
         await deploy(swarm, path, DATABASE % "sleep 3")
+        await cli(*start)
         task, _ = await only_task(swarm, "a_db")
         assert (task.restarts, swarm.run_in(task, "ls", "/d").stdout.split()) == (0, ["PG_VERSION", "imported"])
         assert not await issues(swarm, "data_half_initialized")
 
         await cli(*stop)
         await cli(*remove)
-        assert (await deploy(swarm, path, DATABASE % "exit 3", check=False)).status
+        await deploy(swarm, path, DATABASE % "exit 3")
+        assert (await cli(*start, check=False)).status
         await only_task(swarm, "a_db")
         await cli(*accept)
         await cli("service", "restart", "a_db")

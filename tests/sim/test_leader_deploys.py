@@ -57,15 +57,16 @@ async def test_a_service_that_is_rolled_back_takes_the_others_with_it(world, bad
 
 @pytest.mark.parametrize("fate", ["", "-crash"])
 @scenario
-async def test_the_dependencies_of_a_deploy_that_was_undone_prevent_no_rollback(world, fate):
+async def test_a_rollback_after_a_deploy_that_was_undone_restores_what_ran_last(world, fate):
     app = await deployed(world, service("web", 1))
     await app.deploy(service("search", 1), service("web", 2, fate=fate, after=["search"]))
     if not fate:
         await run_command(world.cluster, "stack", "rollback", "--detach", APP)
         await world.cluster.wait(120)
+    before = app.numbers
     assert (await app.deploy(service("web", 3), prune=True)).result is SUCCEEDED
     await run_command(world.cluster, "stack", "rollback", "--detach", APP)
-    assert app.numbers == {"web": 1}
+    assert app.numbers == before and before["web"] == 1
 
 
 @scenario

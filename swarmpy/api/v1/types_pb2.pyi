@@ -1759,11 +1759,14 @@ class OmittedSettings(_message.Message):
     ROLLBACK_ORDER_FIELD_NUMBER: _builtins.int
     IS_IMAGE_BUILT_FIELD_NUMBER: _builtins.int
     HAS_RESTART_POLICY_FIELD_NUMBER: _builtins.int
+    FILE_DEFAULTS_FIELD_NUMBER: _builtins.int
     update_order: _builtins.bool
     update_failure_action: _builtins.bool
     rollback_order: _builtins.bool
     is_image_built: _builtins.bool
     has_restart_policy: _builtins.bool
+    @_builtins.property
+    def file_defaults(self) -> Global___FileDefaults: ...
     def __init__(
         self,
         *,
@@ -1772,10 +1775,11 @@ class OmittedSettings(_message.Message):
         rollback_order: _builtins.bool | None = ...,
         is_image_built: _builtins.bool = ...,
         has_restart_policy: _builtins.bool = ...,
+        file_defaults: Global___FileDefaults | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "file_defaults", b"file_defaults", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "has_restart_policy", b"has_restart_policy", "is_image_built", b"is_image_built", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order", "_update_failure_action", b"_update_failure_action", "_update_order", b"_update_order", "file_defaults", b"file_defaults", "has_restart_policy", b"has_restart_policy", "is_image_built", b"is_image_built", "rollback_order", b"rollback_order", "update_failure_action", b"update_failure_action", "update_order", b"update_order"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__rollback_order: _TypeAlias = _typing.Literal["rollback_order"]  # noqa: Y015
     _WhichOneofArgType__rollback_order: _TypeAlias = _typing.Literal["_rollback_order", b"_rollback_order"]  # noqa: Y015
@@ -1791,6 +1795,39 @@ class OmittedSettings(_message.Message):
     def WhichOneof(self, oneof_group: _WhichOneofArgType__update_order) -> _WhichOneofReturnType__update_order | None: ...
 
 Global___OmittedSettings: _TypeAlias = OmittedSettings  # noqa: Y015
+
+@_typing.final
+class FileDefaults(_message.Message):
+    """What `stack deploy` has read in a service's file and decided for it."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REPLICAS_FIELD_NUMBER: _builtins.int
+    LACKS_RESTART_POLICY_FIELD_NUMBER: _builtins.int
+    IS_IMAGE_HELD_FIELD_NUMBER: _builtins.int
+    DROPPED_PERMISSIONS_FIELD_NUMBER: _builtins.int
+    replicas: _builtins.int
+    lacks_restart_policy: _builtins.bool
+    is_image_held: _builtins.bool
+    @_builtins.property
+    def dropped_permissions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        replicas: _builtins.int | None = ...,
+        lacks_restart_policy: _builtins.bool = ...,
+        is_image_held: _builtins.bool = ...,
+        dropped_permissions: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "replicas", b"replicas"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_replicas", b"_replicas", "dropped_permissions", b"dropped_permissions", "is_image_held", b"is_image_held", "lacks_restart_policy", b"lacks_restart_policy", "replicas", b"replicas"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__replicas: _TypeAlias = _typing.Literal["replicas"]  # noqa: Y015
+    _WhichOneofArgType__replicas: _TypeAlias = _typing.Literal["_replicas", b"_replicas"]  # noqa: Y015
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__replicas) -> _WhichOneofReturnType__replicas | None: ...
+
+Global___FileDefaults: _TypeAlias = FileDefaults  # noqa: Y015
 
 @_typing.final
 class EndpointSpec(_message.Message):
@@ -2799,6 +2836,7 @@ class Service(_message.Message):
     HAS_REMOTE_DATABASE_FIELD_NUMBER: _builtins.int
     PORT_RULES_FIELD_NUMBER: _builtins.int
     STALE_TASKS_FIELD_NUMBER: _builtins.int
+    IS_ON_TRIAL_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     spec_version: _builtins.int
@@ -2814,6 +2852,8 @@ class Service(_message.Message):
     had_good_verdict: _builtins.bool
     has_acknowledged_protections: _builtins.bool
     has_remote_database: _builtins.bool
+    is_on_trial: _builtins.bool
+    """it has no restart policy, and has yet to outlast a deploy"""
     @_builtins.property
     def spec(self) -> Global___ServiceSpec: ...
     @_builtins.property
@@ -2921,10 +2961,11 @@ class Service(_message.Message):
         has_remote_database: _builtins.bool = ...,
         port_rules: Global___PortRules | None = ...,
         stale_tasks: _abc.Iterable[_builtins.str] | None = ...,
+        is_on_trial: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "allocated_for", b"allocated_for", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "hook_run", b"hook_run", "member_override", b"member_override", "member_wait", b"member_wait", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "spec", b"spec", "spec_version", b"spec_version", "timetable", b"timetable", "update_status", b"update_status", "verdict", b"verdict"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "stale_tasks", b"stale_tasks", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version", "acknowledged_files", b"acknowledged_files", "acknowledged_rescues", b"acknowledged_rescues", "allocated_for", b"allocated_for", "allocation_problem", b"allocation_problem", "analysis", b"analysis", "autoscaled", b"autoscaled", "baseline", b"baseline", "created_at", b"created_at", "data_left_behind", b"data_left_behind", "earlier_runs", b"earlier_runs", "endpoint", b"endpoint", "had_good_verdict", b"had_good_verdict", "has_acknowledged_protections", b"has_acknowledged_protections", "has_remote_database", b"has_remote_database", "has_safe_defaults", b"has_safe_defaults", "hook_run", b"hook_run", "id", b"id", "image_volumes", b"image_volumes", "is_on_trial", b"is_on_trial", "is_out_of_traffic", b"is_out_of_traffic", "kept_ports", b"kept_ports", "member_override", b"member_override", "member_wait", b"member_wait", "moves", b"moves", "origin", b"origin", "port_rules", b"port_rules", "previous_spec", b"previous_spec", "release", b"release", "release_request", b"release_request", "retry_revision", b"retry_revision", "runs", b"runs", "sent_directories", b"sent_directories", "spec", b"spec", "spec_revision", b"spec_revision", "spec_version", b"spec_version", "stale_tasks", b"stale_tasks", "timetable", b"timetable", "update_status", b"update_status", "updated_at", b"updated_at", "verdict", b"verdict", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__spec_version: _TypeAlias = _typing.Literal["spec_version"]  # noqa: Y015
     _WhichOneofArgType__spec_version: _TypeAlias = _typing.Literal["_spec_version", b"_spec_version"]  # noqa: Y015

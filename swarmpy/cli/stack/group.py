@@ -66,7 +66,7 @@ _share_data_option: Final = click.option(
 _resolve_image_option: Final = click.option(
     "--resolve-image",
     type=click.Choice([enum_name(choice) for choice in ResolveImagePolicy]),
-    help="When to query registries for image digests (default: by pull_policy; official images with data stay).",
+    help="When to query registries for image digests (default: by pull_policy; services with data stay).",
 )
 
 EPILOG: Final = """\b

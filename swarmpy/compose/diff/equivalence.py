@@ -21,6 +21,7 @@ from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,
     STACK_LABEL,
     ContainerSpec,
+    FileDefaults,
     FileReference,
     NetworkAttachment,
     ServiceMode,
@@ -55,8 +56,10 @@ def normalize_spec(spec: ServiceSpec) -> ServiceSpec:
     task = spec.task
     placement = replace(task.placement, constraints=tuple(map(normalize_constraint, task.placement.constraints)))
     networks = tuple(sorted(map(_normalize_attachment, task.networks), key=lambda attachment: attachment.target))
+    # What a deploy merely records is no reason for an update, and none of it is a reason to run a job again.
+    defaults = replace(spec.file_defaults, replicas=None, is_image_held=False)
     return replace(
-        spec,
+        spec.with_file_defaults(FileDefaults() if spec.mode.is_one_off else defaults),
         labels={name: value for name, value in spec.labels.items() if name not in _HINT_LABELS},
         task=replace(task, container=_normalize_container(task.container), placement=placement, networks=networks),
         mode=_normalize_mode(spec.mode),
@@ -70,7 +73,7 @@ def normalize_spec(spec: ServiceSpec) -> ServiceSpec:
 def _normalize_container(container: ContainerSpec) -> ContainerSpec:
     return replace(
         container,
-        image=_normalize_image(container.image),
+        image=normalize_image(container.image),
         env=tuple(sorted(container.env)),
         labels={name: value for name, value in container.labels.items() if name != STACK_LABEL},
         cap_add=_normalize_capabilities(container.cap_add),
@@ -81,7 +84,7 @@ def _normalize_container(container: ContainerSpec) -> ContainerSpec:
     )
 
 
-def _normalize_image(name: str) -> str:
+def normalize_image(name: str) -> str:
     with contextlib.suppress(SwarmError):
         return str(parse_reference(name))
     return name

@@ -188,7 +188,7 @@ def keeps_image(image: AdoptedImage, service: StackService, deployed: Service | 
     if deployed.spec.task.container.image != image.image or (tag_digest and service.pull_policy is PullPolicy.ALWAYS):
         return False
     has_data = bool(deployed.mounts.written)
-    is_pinned = keeps_digest(image.named, service.pull_policy, has_data=has_data)
+    is_pinned = keeps_digest(service.spec, service.pull_policy, has_data=has_data)
     return is_pinned or tag_digest in ("", image.tag_digest)
 
 

@@ -54,6 +54,7 @@ class Condition(enum.StrEnum):
     FAILOVER_LOST = "failover_lost"
     DATA_HALF_INITIALIZED = "data_half_initialized"
     SERVICE_EXITED = "service_exited"
+    PERMISSION_MISSING = "permission_missing"
     JOB_FAILED = "job_failed"
     JOB_STUCK = "job_stuck"
     JOB_BLOCKED = "job_blocked"

@@ -305,6 +305,13 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("rollback_order", "", "", "", FREE, PUBLIC),
         Field("is_image_built", "", "", "", FREE, PUBLIC),
         Field("has_restart_policy", "", "", "", FREE, PUBLIC),
+        Field("file_defaults", "", "", "", FREE, PUBLIC, level=14),
+    ),
+    spec.FileDefaults: (
+        Field("replicas", "", "", "", FREE, PUBLIC),
+        Field("lacks_restart_policy", "", "", "", FREE, PUBLIC),
+        Field("is_image_held", "", "", "", FREE, PUBLIC),
+        Field("dropped_permissions", "", "", "", FREE, PUBLIC),
     ),
     spec.EndpointSpec: (
         Field("mode", "--endpoint-mode", ".", "Mode", FREE, PUBLIC),

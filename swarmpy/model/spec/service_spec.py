@@ -1,7 +1,7 @@
 """The service spec, which is the user's desired state, modeled on the Docker Engine API's ServiceSpec."""
 
 from collections.abc import Iterable
-from typing import Final
+from typing import Final, Self
 
 import msgspec
 
@@ -323,6 +323,25 @@ class UpdateConfig(Model, frozen=True):
     is_said: bool = False
 
 
+class FileDefaults(Model, frozen=True):
+    """What `stack deploy` has read in a service's file and decided for it, as far as the spec does not show that.
+
+    Attributes:
+        replicas: the count that the file states. Without one, a deploy keeps the count that the service has.
+        lacks_restart_policy: the file has never given it one; see `swarmpy.model.workload.run_once`.
+        is_image_held: its image has only moved on request; see `swarmpy.compose.pull_policy`.
+        dropped_permissions: those that the file needs, and that no node allowed; see `swarmpy.compose.permissions`.
+    """
+
+    replicas: int | None = None
+    lacks_restart_policy: bool = False
+    is_image_held: bool = False
+    dropped_permissions: tuple[str, ...] = ()
+
+
+_NO_FILE_DEFAULTS: Final = FileDefaults()
+
+
 class OmittedSettings(Model, frozen=True):
     """The update settings that the user has left out. The swarm may use safer defaults for them than Docker's.
 
@@ -335,6 +354,7 @@ class OmittedSettings(Model, frozen=True):
     rollback_order: bool = True
     is_image_built: bool = False
     has_restart_policy: bool = False
+    file_defaults: FileDefaults | None = None
 
 
 class PortSpec(ServicePort, frozen=True):
@@ -377,6 +397,18 @@ class ServiceSpec(Model, frozen=True):
     def follows_load(self) -> bool:
         """Whether the service's load sets its replica count, rather than `mode.replicas`."""
         return self.autoscaling is not None and self.autoscaling.has_targets
+
+    @property
+    def has_file_defaults(self) -> bool:
+        return self.omitted is not None and self.omitted.file_defaults is not None
+
+    @property
+    def file_defaults(self) -> FileDefaults:
+        return (self.omitted and self.omitted.file_defaults) or _NO_FILE_DEFAULTS
+
+    def with_file_defaults(self, defaults: FileDefaults) -> Self:
+        omitted = self.omitted and msgspec.structs.replace(self.omitted, file_defaults=defaults)
+        return msgspec.structs.replace(self, omitted=omitted)
 
     @property
     def effective_endpoint(self) -> EndpointSpec:

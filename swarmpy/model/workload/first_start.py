@@ -42,5 +42,5 @@ def half_initialized_fix(service: Service, task: Task, node: str) -> str:
             ("service", "acknowledge", service.name),
         )
     )
-    last = "fix the cause and deploy again" if service.stack else f"fix the cause and run {start}"
+    last = f"fix the cause, deploy again and run {start}" if service.stack else f"fix the cause and run {start}"
     return f"to delete that data and start again, run {stop} and {remove}, then {last}; to keep it, run {accept}"

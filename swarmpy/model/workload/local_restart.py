@@ -54,7 +54,7 @@ def local_restart_policy(service: Service, task: Task) -> LocalRestartPolicy | N
     if service.spec.mode.kind.is_job or is_hook_job(service.name) or not task.is_wanted:
         return None
     counters = task.restarts, task.attempts, task.attempts_since
-    return LocalRestartPolicy(service.spec.restart, may_run_once(service), *counters)
+    return LocalRestartPolicy(service.restart, may_run_once(service), *counters)
 
 
 def plan_local_restart(

@@ -33,7 +33,7 @@ def missing_members(service: Service, tasks: Iterable[Task], is_serving: Callabl
         newest[task.slot] = task
         if is_serving(task):
             present.add(task.slot)
-    if service.spec.restart.condition is not RestartCondition.ANY:
+    if service.restart.condition is not RestartCondition.ANY:
         present.update(slot for slot, task in newest.items() if task.state is TaskState.COMPLETE and task.is_settled)
     # Scaling removes the highest slots and fills the lowest.
     used = sorted(slot for slot, task in newest.items() if task.desired_state is not TaskState.REMOVE)

@@ -20,7 +20,7 @@ def has_given_up(latest: Task, policy: RestartPolicy) -> bool:
 
 def is_retried(latest: Task, service: Service) -> bool:
     """Return whether a slot must start again because the service was redeployed after its restart policy gave up."""
-    return latest.version < service.retry_revision and has_given_up(latest, service.spec.restart)
+    return latest.version < service.retry_revision and has_given_up(latest, service.restart)
 
 
 def describe_given_up(service: Service, slot_id: SlotId, cause: str) -> str:

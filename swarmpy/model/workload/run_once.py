@@ -7,11 +7,15 @@ a database, and the stack file does not say which. So the decision depends on wh
     its update is open, and the old task was steady  restarted, and judged like a crash
     it had stayed up for longer than a deploy waits  not restarted, and reported as an issue
     none of these                                    not restarted
+
+A service with ports, a check or settings for a swarm is more likely a server or a worker, so its spec has Docker's
+policy `any`. The rules above still apply while it is *on trial*: from its creation until it has outlasted a deploy.
+A seed script never does, so it runs once. If the service looks like a server, its exit fails the deploy.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import Final
 
 from msgspec.structs import replace
@@ -21,6 +25,7 @@ from swarmpy.model.states import RestartCondition, Runtime, TaskState
 from swarmpy.model.workload.rollout_progress import first_monitor_s, is_update_open
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
 
 RESTART_ADVICE: Final = "give it `restart: always` if it must keep running, or `restart: on-failure` if it runs once"
@@ -51,7 +56,29 @@ def may_run_once(service: Service) -> bool:
     """Return whether a service may be a run-once task: the user gave it no restart policy, so the swarm must decide."""
     omitted = service.spec.omitted
     is_left = omitted is not None and not omitted.has_restart_policy
-    return is_left and service.has_safe_defaults and bool(service.stack) and looks_like_default(service.spec)
+    is_default = is_left and service.has_safe_defaults and bool(service.stack) and looks_like_default(service.spec)
+    return is_default or service.restart != service.spec.restart
+
+
+def has_passed_trial(service: Service, tasks: Iterable[Task]) -> bool:
+    """Return whether a service's version works, and none of its tasks has finished like a one-off command."""
+    verdict = service.current_verdict
+    current = (task for task in tasks if task.spec_version == service.spec_version and not task.desired_reason)
+    has_finished = any(task.state is TaskState.COMPLETE and not is_unfinished_exit(task) for task in current)
+    return verdict is not None and verdict.state is VerdictState.GOOD and not has_finished
+
+
+def sign_of_server(service: Service) -> str:
+    """Return the setting that suggests that a service on trial is meant to keep running, if it has one."""
+    spec, container = service.spec, service.spec.task.container
+    tests = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
+    signs = {
+        "a route": spec.routes,
+        "ports": spec.endpoint.ports,
+        "a check": any(test[:1] != ("NONE",) for test in tests),
+        "several replicas": spec.mode.replicas > 1,
+    }
+    return next((sign for sign, applies in signs.items() if applies and service.restart != spec.restart), "")
 
 
 def must_keep_running(service: Service) -> bool:
@@ -93,7 +120,7 @@ def find_stopped_task(service: Service, tasks: Collection[Task]) -> Task | None:
 
 def restart_policy(service: Service, task: Task) -> RestartPolicy:
     """Return the policy that applies to a task which has exited."""
-    return RestartPolicy() if is_interrupted_server(service, task) else service.spec.restart
+    return RestartPolicy() if is_interrupted_server(service, task) else service.restart
 
 
 def has_finished_a_batch(service: Service, task: Task) -> bool:

@@ -9,8 +9,15 @@ from swarmpy.model.base import Model
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.networking.network import NetworkAddress
 from swarmpy.model.spec.autoscaling import ScalingDecision
-from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, ServiceSpec, TaskSpec, UpdateConfig
-from swarmpy.model.states import RunState, UpdateState
+from swarmpy.model.spec.service_spec import (
+    STACK_LABEL,
+    EndpointSpec,
+    RestartPolicy,
+    ServiceSpec,
+    TaskSpec,
+    UpdateConfig,
+)
+from swarmpy.model.states import RestartCondition, RunState, UpdateState
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mount_records import MountRecord, TaskMounts, mounts_of
 from swarmpy.model.storage.sent_directories import SentDirectory, with_sent_volumes
@@ -175,6 +182,7 @@ class Service(Model, frozen=True):
         `release`, `member_wait`, `verdict`: the orchestrator.
         `had_good_verdict`: the orchestrator, when it takes back a first version's good verdict.
         `baseline`: whoever writes `spec_version`. A rollback clears it.
+        `is_on_trial` (feature level 14): the API sets it for a new service, and the deploy loop clears it.
         `is_out_of_traffic`: the deploy loop, while it tests a stack without its pruned services.
         `autoscaled`: the autoscaler. The API resets it when autoscaling is turned on or off.
         `analysis`: the leader's rollout analysis.
@@ -220,6 +228,14 @@ class Service(Model, frozen=True):
     earlier_runs: RunSummary = RunSummary()
     port_rules: PortRules | None = None
     stale_tasks: tuple[str, ...] = ()
+    is_on_trial: bool = False
+
+    @property
+    def restart(self) -> RestartPolicy:
+        """The spec's restart policy, or `on-failure` during a trial; see `swarmpy.model.workload.run_once`."""
+        policy = self.spec.restart
+        is_default = self.is_on_trial and self.spec.file_defaults.lacks_restart_policy and policy == RestartPolicy()
+        return RestartPolicy(condition=RestartCondition.ON_FAILURE) if is_default else policy
 
     @property
     def at_most_one(self) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from swarmpy.compose.permissions import drop_forbidden_privileges
+from swarmpy.compose.permissions import drop_denied
 from swarmpy.model.spec.service_spec import ContainerSpec, DeviceMapping, Isolation, ServiceSpec, TaskSpec
 from swarmpy.model.states import NamespaceMode
 
@@ -19,25 +19,23 @@ def spec(isolation: Isolation) -> ServiceSpec:
 
 
 @pytest.mark.parametrize(
-    ("nodes", "left", "sentences"),
+    ("nodes", "left", "dropped"),
     [
-        ([("privileged",)], WISHES, []),
+        ([("privileged",)], WISHES, ()),
         (
             [("container",), ("device:/dev/fuse",)],
             Isolation(devices=(FUSE,), shm_bytes=MIB),
-            ["privileged", "kmsg"],
+            ("privileged", "device:/dev/kmsg"),
         ),
-        ([], Isolation(shm_bytes=MIB), ["privileged containers", "/dev/fuse", "/dev/kmsg"]),
+        ([], Isolation(shm_bytes=MIB), ("privileged", "device:/dev/fuse", "device:/dev/kmsg")),
     ],
 )
 def test_privileges_that_no_node_allows_are_dropped(
-    nodes: list[tuple[str, ...]], left: Isolation, sentences: list[str]
+    nodes: list[tuple[str, ...]], left: Isolation, dropped: tuple[str, ...]
 ) -> None:
-    found, said = drop_forbidden_privileges(spec(WISHES), nodes)
-    assert found == spec(left)
-    assert len(said) == len(sentences) and all(word in one for word, one in zip(sentences, said, strict=True))
+    assert drop_denied(spec(WISHES), nodes) == (spec(left), dropped)
 
 
 def test_unprivileged_spec_is_unchanged() -> None:
     plain = spec(msgspec.structs.replace(WISHES, privileged=False, devices=(), pid=NamespaceMode.DEFAULT))
-    assert drop_forbidden_privileges(plain, []) == (plain, ())
+    assert drop_denied(plain, []) == (plain, ())

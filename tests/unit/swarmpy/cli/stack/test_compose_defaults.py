@@ -52,6 +52,23 @@ def test_service_that_may_run_once_is_not_restarted_after_success(manager, clust
     assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
 
 
+@pytest.mark.parametrize(
+    ("keys", "defaults", "expected"),
+    [
+        ("x-swarmpy: {volume_affinity: none}", Defaults.SAFE, True),
+        ("ports: ['80:80']", Defaults.SAFE, True),
+        ("ports: ['80:80']", Defaults.DOCKER, False),
+        ("ports: ['80:80'], restart: always", Defaults.SAFE, False),
+        ("deploy: {mode: replicated-job}", Defaults.SAFE, False),
+    ],
+)
+def test_a_new_service_with_other_keys_is_marked_for_its_trial(manager, cluster, keys, defaults, expected):
+    set_defaults(cluster, defaults)
+    deploy(manager, cluster, f"image: x, {keys}")
+    assert [service.spec.file_defaults.lacks_restart_policy for service in cluster.services.values()] == [expected]
+    assert manager(f"swarmpy stack plan {OPTIONS}").status == 0
+
+
 @pytest.mark.parametrize("defaults", [Defaults.SAFE, Defaults.DOCKER])
 def test_a_deployed_service_keeps_its_legacy_volumes(manager, cluster, defaults):
     set_defaults(cluster, defaults)

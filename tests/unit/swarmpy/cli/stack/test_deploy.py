@@ -36,7 +36,9 @@ def test_inaccessible_compose_file_is_reported(shell: Shell) -> None:
 
 
 def test_disallowed_setting_warning_is_merged_across_services(manager: Shell) -> None:
-    manager.stdin = "services:\n" + "".join(f"  {name}: {{image: x, privileged: true}}\n" for name in "abc")
+    manager.stdin = "services:\n" + "".join(
+        f"  {name}: {{image: x, privileged: true, deploy: {{replicas: 1}}}}\n" for name in "abc"
+    )
     done = manager("swarmpy stack plan -c - s")
     said = [line for line in done.err.splitlines() if "no node allows" in line]
     assert len(said) == 1 and said[0].startswith("Warning: s_a, s_b and s_c: no node allows privileged"), done.err

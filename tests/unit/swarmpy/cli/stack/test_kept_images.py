@@ -1,4 +1,4 @@
-"""A deploy leaves a database on its image when the tag has moved, and says how to take the newer one."""
+"""A deploy leaves a service with data on its image when the tag has moved, and says how to take the newer one."""
 
 from __future__ import annotations
 
@@ -56,11 +56,12 @@ def deploy(manager, cluster):
         ("postgres", DATA, "", OLD),
         ("docker.io/library/postgres:17", DATA, "", OLD),
         ("postgres:17", "volumes: ['data:/data:ro']", "", NEW),
-        ("me/app", DATA, "", NEW),
-        ("hub.example/library/app", DATA, "", NEW),
-        ("hub.example/team/postgres:17", DATA, "", NEW),
-        ("hub.example/library/postgres:17", DATA, "", OLD),
-        *((f"{name}/{name}", DATA, "", OLD) for name in ("valkey", "pgvector", "postgis")),
+        ("me/app", DATA, "", OLD),
+        ("hub.example/team/postgres:17", DATA, "", OLD),
+        ("me/app", "", "", NEW),
+        ("me/app", "volumes: ['/var/run/docker.sock:/var/run/docker.sock']", "", NEW),
+        ("me/app", f"{DATA}, build: .", "", NEW),
+        ("me/app", f"{DATA}, build: ., pull_policy: missing", "", OLD),
         ("postgres:17", DATA, "--resolve-image always", NEW),
         ("me/app", "pull_policy: missing", "--resolve-image always", NEW),
         ("me/app", "pull_policy: always", "--resolve-image changed", OLD),
@@ -91,9 +92,66 @@ def test_only_the_printed_command_or_another_tag_changes_the_image(deploy, manag
     digest, done = deploy(NEW, f"{DATA}, environment: [A=1]", names="s db")
     command = "swarmpy stack deploy --resolve-image always -c - s db"
     assert digest == OLD
-    assert f"Note: s_db keeps its image, but a newer postgres:17 exists; to take it, run `{command}`\n" in done.err
+    assert done.err.splitlines()[-1] == (
+        f"Note: s_db keeps its image, but a newer postgres:17 exists ({NEW[:19]}); to take it, run `{command}`; to "
+        "always take it, set `pull_policy: always`"
+    )
     assert deploy(NEW, flags="--resolve-image always", names="s db")[0] == NEW
     assert deploy(OLD, image="postgres:18")[0] == OLD
+
+
+@pytest.fixture
+def deploy_all(manager, cluster):
+    """Deploy services with the image `me/app` while its tag points to a digest. Return their digests by name."""
+
+    def run(digest, names="", status=0, **services):
+        cluster.digests["me/app"] = cluster.digests["me/app:latest"] = digest
+        members = ", ".join(f"{name}: {{image: me/app, {keys}}}" for name, keys in services.items())
+        manager.stdin = f"{{services: {{{members}}}, volumes: {{data: }}}}"
+        done = manager(f"swarmpy stack deploy -d -c - s {names}")
+        assert done.status == status, done.err
+        images = {service.name[2:]: service.spec.task.container.image for service in cluster.services.values()}
+        return {name: image.partition("@")[2] for name, image in images.items()}, done
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("web", "worker", "expected"),
+    [
+        (DATA, "", (OLD, OLD)),
+        ("", "", (NEW, NEW)),
+        (DATA, "pull_policy: always", (NEW, NEW)),
+        (DATA, "build: .", (NEW, NEW)),
+        ("pull_policy: missing", "", (OLD, OLD)),
+        ("pull_policy: missing", "pull_policy: always", (OLD, NEW)),
+    ],
+)
+def test_services_with_one_tag_stay_or_move_together(deploy_all, web, worker, expected):
+    deploy_all(OLD, web=web, worker=worker)
+    digests, _ = deploy_all(NEW, web=web, worker=worker)
+    assert (digests["web"], digests["worker"]) == expected
+
+
+def test_a_group_holds_new_and_chosen_services_and_its_command_moves_them_all(deploy_all, manager, cluster):
+    deploy_all(OLD, web=DATA, worker="")
+    assert deploy_all(NEW, "worker", web=DATA, worker="")[0] == {"web": OLD, "worker": OLD}
+    digests, done = deploy_all(NEW, web=DATA, worker="", cron="")
+    assert set(digests.values()) == {OLD} and "Note: s_web, like s_worker, keeps its image" in done.err
+    assert manager(done.err.splitlines()[-1].split("`")[1]).status == 0
+    assert all(service.spec.task.container.image.endswith(NEW) for service in cluster.services.values())
+
+
+def test_a_new_service_with_data_does_not_hold_the_others(deploy_all):
+    deploy_all(OLD, worker="")
+    assert deploy_all(NEW, web=DATA, worker="")[0] == {"web": NEW, "worker": NEW}
+
+
+def test_an_image_that_was_loaded_by_hand_is_not_pinned(deploy, cluster):
+    cluster.unresolved |= {"me/app", "me/app:latest"}
+    deploy(OLD, image="me/app")
+    digest, done = deploy(NEW, f"{DATA}, environment: [A=1]", "me/app")
+    assert (digest, done.err) == ("", "")
 
 
 def test_tag_is_looked_up_once(manager, cluster):
@@ -104,12 +162,12 @@ def test_tag_is_looked_up_once(manager, cluster):
         assert cluster.lookups.count("postgres:17") == 1
 
 
-@pytest.mark.parametrize("image", ["postgres:17", "me/app"])
+@pytest.mark.parametrize("keys", [DATA, ""])
 @pytest.mark.parametrize("changed", ["linux/riscv64", "linux/amd64", "linux/amd64/v3"])
-def test_only_the_manifests_for_the_nodes_count(deploy, cluster, image, changed):
+def test_only_the_manifests_for_the_nodes_count(deploy, cluster, keys, changed):
     rebuild_for(cluster, changed)
-    deploy(OLD, image=image)
-    digest, done = deploy(NEW, image=image)
+    deploy(OLD, keys)
+    digest, done = deploy(NEW, keys)
     assert (digest == NEW or "but a newer" in done.err) == (changed != "linux/riscv64")
 
 
@@ -162,7 +220,7 @@ def test_no_command_restarts_a_service_on_the_same_image(
 ):
     set_defaults(cluster, defaults)
     rebuild_for(cluster, changed)
-    deploy(OLD, image="me/app")
+    deploy(OLD, "", "me/app")
     cluster.digests |= {"me/app": NEW, "me/app:latest": NEW}
     assert manager(f"swarmpy {command}").status == 0
     (service,) = cluster.services.values()
@@ -194,8 +252,8 @@ def test_every_node_that_may_run_the_service_counts(deploy, cluster, other, chan
 def test_an_index_that_only_adds_attestations_to_a_manifest_is_the_same_image(deploy, cluster):
     rebuild_for(cluster, "")
     cluster.manifests = {NEW: {OLD: "linux/amd64"}}
-    deploy(OLD, image="me/app")
-    assert deploy(NEW, image="me/app")[0] == OLD
+    deploy(OLD, "", "me/app")
+    assert deploy(NEW, "", "me/app")[0] == OLD
 
 
 @pytest.mark.parametrize("deleted", [{OLD}, {OLD, "postgres:17"}])
@@ -208,19 +266,19 @@ def test_deploy_keeps_a_vanished_digest_and_warns(deploy, cluster, deleted):
     assert f"image save -o s_db.tar postgres:17@{OLD}" in done.err and "may be another version" in done.err
 
 
-@pytest.mark.parametrize(("image", "flags"), [("me/app", ""), ("postgres:17", "--resolve-image always")])
-def test_following_the_tag_replaces_a_vanished_index_of_the_same_image(deploy, cluster, image, flags):
+@pytest.mark.parametrize(("keys", "flags"), [("", ""), (DATA, "--resolve-image always")])
+def test_following_the_tag_replaces_a_vanished_index_of_the_same_image(deploy, cluster, keys, flags):
     rebuild_for(cluster, "linux/riscv64")
-    deploy(OLD, image=image)
+    deploy(OLD, keys)
     cluster.deleted = {OLD}
-    digest, done = deploy(NEW, image=image, flags=flags)
+    digest, done = deploy(NEW, keys, flags=flags)
     assert digest == NEW and "no longer has" not in done.err
 
 
 def test_deploy_warns_if_a_followed_tag_has_vanished_with_its_digest(deploy, cluster):
-    deploy(OLD, image="me/app:1")
+    deploy(OLD, "", "me/app:1")
     cluster.deleted = {OLD, "me/app:1"}
-    digest, done = deploy(NEW, image="me/app:1")
+    digest, done = deploy(NEW, "", "me/app:1")
     assert digest == OLD and "no longer has" in done.err
 
 
@@ -242,7 +300,7 @@ def test_deploy_without_a_lookup_repeats_the_leaders_issue(deploy, cluster, imag
         ("postgres:17", "postgres:17", "", OLD),
         ("postgres:17", "postgres:17", "--resolve-image always", NEW),
         ("postgres:17", "postgres:18", "", NEW),
-        ("me/app", "me/app", "", NEW),  # for example, its `build` was removed
+        ("me/app", "me/app", "", OLD),  # for example, its `build` was removed
     ],
 )
 def test_a_database_stays_on_the_swarms_copy_of_its_image(deploy, cluster, before, image, flags, expected):
