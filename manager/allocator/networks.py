@@ -15,7 +15,7 @@ from swarmpy.manager.allocator.shares import AddressUser, NetworkShares
 from swarmpy.manager.allocator.subnets import ReservedRanges
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.mesh import MeshSpec
-from swarmpy.model.networking.network import Network, NetworkAddress
+from swarmpy.model.networking.network import Network, NetworkAddress, NetworkSpec
 from swarmpy.model.networking.subnets import enclosing_range, parse_ranges
 from swarmpy.model.spec.service_spec import STACK_LABEL, cluster_network_ids
 from swarmpy.model.states import EndpointMode
@@ -45,7 +45,7 @@ class NetworkPools:
     def __init__(self) -> None:
         self._pools: dict[str, AddressPool] = {}
         self._shares: dict[str, NetworkShares] = {}
-        self._names: dict[str, str] = {}
+        self._specs: dict[str, NetworkSpec] = {}
         self._lans: set[str] = set()
         # Addresses of tasks whose network was removed, and the subnets of recently removed networks.
         self._orphaned_addresses: dict[NetworkAddress, None] = {}
@@ -66,15 +66,21 @@ class NetworkPools:
             return []
         return [item for item in cluster_network_ids(service.spec.task.networks) if item not in self._lans]
 
+    def fixed_vips(self, service: Service) -> RequestedAddresses:
+        """Return the VIPs that the service's networks reserve for it."""
+        known = (item for item in self.vip_network_ids(service) if item in self._specs)
+        return {item: address for item in known if (address := self._specs[item].fixed_vip(service.name))}
+
     def is_allocated(self, service: Service) -> bool:
         """Return whether the service's allocation matches its current spec."""
         current_ids = [vip.network_id for vip in service.endpoint.vips]
         is_current = service.allocated_for == service.spec.effective_endpoint
-        return is_current and current_ids == self.vip_network_ids(service)
+        has_fixed = self.fixed_vips(service).items() <= {(vip.network_id, vip.address) for vip in service.endpoint.vips}
+        return is_current and has_fixed and current_ids == self.vip_network_ids(service)
 
     def add(self, network: Network, known_since_s: float) -> None:
         """Create the pool of an allocated network unless it exists; see `AddressPool`."""
-        self._names[network.id] = network.name
+        self._specs[network.id] = network.spec
         if network.spec.is_lan:
             self._lans.add(network.id)
         if network.id not in self._pools:
@@ -88,7 +94,7 @@ class NetworkPools:
         """
         pool = self._pools.pop(network_id, None)
         self._shares.pop(network_id, None)
-        self._names.pop(network_id, None)
+        self._specs.pop(network_id, None)
         self._lans.discard(network_id)
         if pool is not None:
             self._subnet_cooldowns.append((now_s + COOLDOWN_S, pool.subnet))
@@ -254,7 +260,7 @@ class NetworkPools:
         pool = self._pools.get(network_id)
         if pool is None:
             return f"network {network_id} has no subnet yet: see `swarmpy network inspect {network_id}`"
-        name = self._names[network_id]
+        name = self._specs[network_id].name
         if requested:
             return f"Address already in use: {requested} on network {name} is already allocated: choose another one"
         largest = self._shares[network_id].largest_service

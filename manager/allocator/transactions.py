@@ -99,7 +99,11 @@ class AllocationTransactions:
                     continue
                 result = allocate_endpoint(service, self.pools)
                 vips = blocked or self.addresses.reallocate(
-                    service.endpoint.vips, wanted, request.user, self._clock.monotonic()
+                    service.endpoint.vips,
+                    wanted,
+                    request.user,
+                    self._clock.monotonic(),
+                    self.addresses.fixed_vips(service),
                 )
                 problem = result.problem
                 if isinstance(vips, AddressShortage):

@@ -5,8 +5,7 @@ A service that is already deployed keeps its behavior, so that these rules break
 
 from __future__ import annotations
 
-import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 
 import msgspec
 
@@ -94,26 +93,6 @@ def reject_essential_keys(
                 f"name instead of localhost; if all traffic must pass through {other}, run both in one container"
             )
             found.error(mode, f"{path}.network_mode", message)
-        for network, node in _fixed_addresses(keys):
-            if users := [service.short for service in services if _mentions(service.spec, str(node.value))]:
-                message = (
-                    f"each task is assigned its own address: remove it, and replace {node.value} with {service.short} "
-                    f"in the settings of {users[0]}"
-                )
-                found.error(node, f"{path}.networks.{network}.ipv4_address", message)
-
-
-def _fixed_addresses(keys: dict[str, YamlNode]) -> Iterable[tuple[str, YamlNode]]:
-    networks = keys["networks"].value if "networks" in keys else None
-    for name, options in networks.items() if isinstance(networks, dict) else ():
-        if (node := options.mapping.get("ipv4_address")) is not None and node.value:
-            yield name, node
-
-
-def _mentions(spec: ServiceSpec, address: str) -> bool:
-    container = spec.task.container
-    settings = " ".join((*container.command, *container.args, *container.env, *container.hosts, *container.dns))
-    return address in re.findall(r"[\d.]+", settings)
 
 
 def _keys(service: StackService) -> dict[str, YamlNode]:

@@ -27,6 +27,7 @@ from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.diff.compose_keys import compose_key
 from swarmpy.compose.files.dotenv import WatchedVariables
 from swarmpy.compose.files.tree import YamlNode
+from swarmpy.compose.fixed_addresses import reserve_fixed_addresses
 from swarmpy.compose.key_paths import node_at
 from swarmpy.compose.networks import (
     StackNetwork,
@@ -144,9 +145,9 @@ def convert(
     converted = [_convert_service(name, node, context, diagnostics) for name, node in services.items()]
     converted = validate_dependencies(with_link_aliases(converted, services, diagnostics), services, diagnostics)
     specs = {service.short: service.spec for service in converted}
+    declared = reserve_fixed_addresses(span_bridge_networks(networks.values(), specs.values()), converted, diagnostics)
     _check_whole_stack(specs, services, diagnostics, strict=strict)
-    spanning = span_bridge_networks(networks.values(), specs.values())
-    attached_networks = used_networks(spanning, (s.spec.task.networks for s in converted))
+    attached_networks = used_networks(declared, (s.spec.task.networks for s in converted))
     ambiguous = tuple(ambiguous_volumes(context.volumes, compose_volumes or {}))
     required_data, remarks = _required_data(data, specs.values()), format_warnings(diagnostics.warnings)
     images = group_builds(stack, builds, converted)
@@ -161,11 +162,12 @@ def check_stack_name(stack: str) -> None:
 def _is_for_swarm(document: YamlNode) -> bool:
     """Guess whether a document was written for Docker Swarm, by whether any of its services has a `deploy` key.
 
-    The document need not be valid.
+    `deploy.resources` does not count, because it is also how Compose sets limits. The document need not be valid.
     """
     services = node_at(document, "services").value
     members = (service.value for service in services.values()) if isinstance(services, dict) else ()
-    return any(isinstance(keys, dict) and "deploy" in keys for keys in members)
+    deploys = (keys["deploy"].value for keys in members if isinstance(keys, dict) and "deploy" in keys)
+    return any(not isinstance(deploy, dict) or deploy.keys() != {"resources"} for deploy in deploys)
 
 
 def _check_not_empty(document: YamlNode, diagnostics: StackDiagnostics) -> None:
@@ -251,7 +253,9 @@ def _check_spec(
             continue  # caused by another error
         message = problem.message
         if problem.path == "name" and "." in (short := path.removeprefix("services.")):
-            message += f"; rename it to {short.replace('.', '-')}, and add {short} to its network aliases"
+            message += (
+                f"; rename it to {short.replace('.', '-')}, also in depends_on, and add {short} to its network aliases"
+            )
         diagnostics.error(node_at(node, key), f"{path}.{key}".rstrip("."), message)
 
 

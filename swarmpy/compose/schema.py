@@ -153,8 +153,8 @@ _SERVICE: Final[Keys] = {
     "logging": _field_keys("logging."),
     "networks": CollectionItemSchema(
         {
-            "aliases": None,
-            **dict.fromkeys(("ipv4_address", "ipv6_address", "link_local_ips", "mac_address"), _OWN_ADDRESS),
+            **dict.fromkeys(("aliases", "ipv4_address")),
+            **dict.fromkeys(("ipv6_address", "link_local_ips", "mac_address"), _OWN_ADDRESS),
             **dict.fromkeys(
                 ("driver_opts", "gw_priority", "interface_name", "priority"), IgnoredKey("it is chosen by the node")
             ),

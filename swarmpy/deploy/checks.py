@@ -10,6 +10,7 @@ from swarmpy.compose.blank_variables import refuse_filled_variables
 from swarmpy.compose.compose_defaults import reject_essential_keys
 from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
+from swarmpy.compose.fixed_addresses import reject_missing_addresses
 from swarmpy.compose.protection import keep_protection
 from swarmpy.compose.refusals import deploy_error
 from swarmpy.compose.removals import find_removals, refuse_removals
@@ -19,7 +20,7 @@ from swarmpy.deploy.adopt_compose.guards import check_first_use
 from swarmpy.deploy.bind_mounts import resolve_bind_mounts
 from swarmpy.deploy.discovery import check_discovery
 from swarmpy.deploy.file_defaults import apply_file_defaults
-from swarmpy.deploy.networks import refuse_new_protections
+from swarmpy.deploy.networks import networks_with_fixed_vips, refuse_new_protections
 from swarmpy.deploy.preparation import check_volumes
 from swarmpy.deploy.project_volumes import plan_project_volumes
 from swarmpy.deploy.review import review_request
@@ -57,7 +58,10 @@ async def check_stack(
     request = await resolve_bind_mounts(listener, client, request, existing, found, volumes)
     if not request.take_over:
         await check_first_use(client, request, existing, adoption)
-    reject_essential_keys(request.desired.services, {service.name for service in existing}, found)
+    deployed = {service.name for service in existing}
+    networks = await networks_with_fixed_vips(client, cluster, request.desired)
+    reject_essential_keys(request.desired.services, deployed, found)
+    reject_missing_addresses(request.desired.services, deployed, networks, found)
     _mention_leftovers(listener, request, existing)
     review = await review_request(listener, client, request, existing, resolver)
     # Only the records of the project's files are kept. The plan after the build decides the specs and their labels.

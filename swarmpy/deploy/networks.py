@@ -13,6 +13,7 @@ from swarmpy.compose.convert import ConvertedStack
 from swarmpy.compose.order import StackService
 from swarmpy.compose.refusals import locate
 from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.model import features
 from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.networking.network import ENCRYPTED, Network, NetworkSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL
@@ -88,6 +89,15 @@ async def refuse_new_protections(client: Client, cluster: Cluster, desired: Conv
         )
         errors += locate(network, [Problem(key, message)])
     return errors
+
+
+async def networks_with_fixed_vips(client: Client, cluster: Cluster, desired: ConvertedStack) -> list[NetworkSpec]:
+    """Return the networks on which the stack's services may have fixed addresses, as they will be after the deploy."""
+    declared = [network.spec for network in desired.networks if network.spec and network.spec.aux_addresses]
+    if not declared or cluster.feature_level < features.FIXED_VIPS:
+        return []
+    existing = {network.name: network.spec for network in await client.networks.list()}
+    return [existing.get(spec.name, spec) for spec in declared]
 
 
 def changes_ipv6(spec: NetworkSpec, existing: Network) -> bool:

@@ -35,6 +35,9 @@ LAST_RELEASE: Final = "0.9.0"
 LAST_LEVEL: Final = 13
 """The feature level of `LAST_RELEASE`. Everything that it can store needs no check of the level."""
 
+FIXED_VIPS: Final = 14  # COMPAT(0.11.0)
+"""The feature level from which every manager gives a service the virtual IP that its network reserves for it."""
+
 DATA_RULES: Final = 14  # COMPAT(0.11.0)
 """The feature level at which this release's rules for data begin."""
 

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 import asyncio
 import collections
+import shutil
 import socket
 import subprocess
 import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 import dnslib
@@ -21,7 +23,7 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.model.spec.service_spec import EndpointSpec, NetworkAttachment, PortSpec
 from swarmpy.model.states import EndpointMode, NetworkDriver
 from swarmpy.model.workload.task import Task
-from tests.support.overlay_swarm import SERVE, OverlaySwarm, address, resource_counts, service
+from tests.support.overlay_swarm import IMAGE, SERVE, OverlaySwarm, address, resource_counts, service
 from tests.support.swarm import whoami_spec
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("containers", "nft")]
@@ -272,6 +274,40 @@ async def test_processes_on_a_network_with_a_published_port() -> None:
         for name in ("web", "shop"):
             await swarm.remove(name)
         await swarm.until(lambda: swarm.has_resource_counts(before), what="the hosts are as they were")
+
+
+MAIL_STACK: Final = f"""
+services:
+  resolver:
+    image: "{IMAGE}"
+    command: >-
+      busybox chroot /host {shutil.which("dnsmasq")} --no-daemon --conf-file= --no-resolv --no-hosts
+      --address=/mail.test/192.0.2.9
+    volumes: [/:/host:ro]
+    stop_signal: SIGKILL
+    networks: {{default: {{ipv4_address: 10.77.0.254}}}}
+  admin: {{image: "{IMAGE}", command: sleep 3600, stop_signal: SIGKILL, dns: [10.77.0.254]}}
+networks: {{default: {{driver: bridge, ipam: {{config: [{{subnet: 10.77.0.0/24}}]}}}}}}
+"""
+
+
+@pytest.mark.needs("dnsmasq")
+async def test_a_dns_server_in_a_task_serves_others_at_its_fixed_address(tmp_path: Path) -> None:
+    (tmp_path / "mail.yaml").write_text(MAIL_STACK)
+    async with OverlaySwarm(1) as swarm:
+        await swarm.manager.cli(
+            "stack", "deploy", "-d", "--resolve-image=never", "-c", str(tmp_path / "mail.yaml"), "m"
+        )
+        (resolver,), (admin,) = await swarm.running("m_resolver", 1), await swarm.running("m_admin", 1)
+
+        async def resolves() -> bool:
+            return swarm.resolve(admin, "mail.test")[1] == {"192.0.2.9"}
+
+        await swarm.until(resolves, what="dnsmasq responds")
+        assert swarm.resolve(resolver, "resolver")[1] == {"10.77.0.254"}
+        await swarm.manager.restart_daemon()
+        await swarm.until(resolves, what="dnsmasq responds after the restart")
+        assert [task.id for task in await swarm.running("m_resolver", 1)] == [resolver.id]
 
 
 def name_files(task: Task) -> str:

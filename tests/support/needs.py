@@ -139,6 +139,7 @@ NEEDS: Final = {
     "containerd": _apt("containerd", "containerd", "containerd-shim-runc-v2", "ctr"),
     "crun": _apt("crun", "crun"),
     "curl": _apt("curl", "curl"),
+    "dnsmasq": _apt("dnsmasq-base", "dnsmasq"),
     "docker": _apt("docker.io", "docker"),
     "docker-buildx": Need(Source.CONDA, "docker-buildx", ("docker-buildx",), includes=("docker",)),
     "docker-compose": Need(Source.CONDA, "docker-compose", ("docker-compose",), includes=("docker",)),

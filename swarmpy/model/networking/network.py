@@ -51,6 +51,8 @@ IPV6_ON_LAN_IGNORED: Final = "a macvlan network has only IPv4"
 
 ADDRESS_FIELDS: Final = ("subnet", "gateway", "ip_range", "aux_addresses")
 """The fields of `NetworkSpec` that define its addresses."""
+VIP_PREFIX: Final = "service:"
+"""The auxiliary address with this prefix and a service's name is that service's virtual IP."""
 
 
 class NetworkSpec(Model, frozen=True):
@@ -88,6 +90,10 @@ class NetworkSpec(Model, frozen=True):
     def is_lan(self) -> bool:
         """Whether this is a macvlan network, which tasks share with other hosts on the physical LAN."""
         return self.driver is NetworkDriver.MACVLAN
+
+    def fixed_vip(self, service: str) -> str:
+        """Return the virtual IP that is reserved for the service with this name; empty if there is none."""
+        return self.aux_addresses.get(f"{VIP_PREFIX}{service}", "")
 
 
 def restriction_problem(name: str, value: str) -> str:

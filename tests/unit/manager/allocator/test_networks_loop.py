@@ -277,3 +277,17 @@ async def test_lan_network_gets_no_vip_and_other_networks_keep_theirs() -> None:
         await put(store, NETWORKS, lan)
         await settle()
         assert addresses([service(store, "early"), task(store, "early.1")]) == ["192.168.1.65"]
+
+
+async def test_only_its_service_gets_a_reserved_vip_and_at_once_after_a_removal() -> None:
+    async with running_store() as store, run_control_loops(Allocator(store, FakeClock())):
+        await put(store, NETWORKS, network("n", "10.5.0.0/24", aux_addresses={"service:dns": "10.5.0.2"}))
+        await serve(store, "web", "n", tasks=1)
+        await serve(store, "dns", "n")
+        assert addresses([service(store, "web"), task(store, "web.1")]) == ["10.5.0.3", "10.5.0.4"]
+        assert addresses([service(store, "dns")]) == ["10.5.0.2"]
+        spec = service(store, "dns").spec
+        await store.update(lambda tx: tx.delete(SERVICES, "dns"))
+        await put(store, SERVICES, Service(id="again", spec=spec))
+        await settle()
+        assert addresses([service(store, "again")]) == ["10.5.0.2"]

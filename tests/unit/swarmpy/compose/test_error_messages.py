@@ -139,7 +139,7 @@ def said(text: str) -> list[str]:
         ),
         (
             "services:\n  my.web:\n    image: a\n",
-            "at both ends; rename it to my-web, and add my.web to its network aliases",
+            "at both ends; rename it to my-web, also in depends_on, and add my.web to its network aliases",
         ),
         (
             "services:\n  ${X}:\n    image: a\n",

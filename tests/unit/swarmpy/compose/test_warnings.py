@@ -40,6 +40,7 @@ def test_bridge_network_spans_nodes_unless_all_its_services_are_global(mode: str
 )
 def test_only_files_for_docker_swarm_are_compared_with_it(service: str, remark: str) -> None:
     assert read(service).remarks == ()
+    assert read(service, "  b: {image: x, deploy: {resources: {limits: {memory: 1G}}}}").remarks == ()
     (said,) = read(service, "  b: {image: x, deploy: {replicas: 2}}").remarks
     assert remark in said
 

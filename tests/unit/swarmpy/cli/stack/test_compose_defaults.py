@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.model import features
 from swarmpy.model.states import Defaults, RestartCondition
 from swarmpy.model.storage.image_volumes import for_one_replica, with_image_volumes
 
@@ -115,3 +116,36 @@ def test_ignored_key_that_the_stack_depends_on_is_rejected_for_new_services(mana
 def test_fixed_address_that_no_service_uses_is_only_ignored(manager, cluster):
     deploy(manager, cluster, "image: x, command: ping 10.5.0.20, networks: {default: {ipv4_address: 10.5.0.2}}")
     assert len(cluster.services) == 1
+
+
+MAILU = """
+services:
+  resolver: {image: x, networks: {default: {ipv4_address: 10.5.0.254}}}
+  admin: {image: x, dns: [10.5.0.254]}
+networks: {default: {driver: bridge, ipam: {config: [{subnet: 10.5.0.0/24}]}}}
+"""
+
+
+def test_fixed_address_is_reserved_for_its_service(manager, cluster):
+    manager.stdin = MAILU
+    for _ in range(2):
+        done = manager(f"swarmpy stack deploy -d --strict {OPTIONS}")
+        assert (done.status, "Warning" in done.err) == (0, False), done.err
+    (network,) = cluster.networks.values()
+    assert network.spec.fixed_vip("s_resolver") == "10.5.0.254"
+
+
+@pytest.mark.parametrize("is_upgrading", [False, True])
+def test_fixed_address_needs_a_new_network_and_upgraded_managers(manager, cluster, is_upgrading):
+    if is_upgrading:
+        cluster.put(replace(cluster.cluster, feature_level=features.LAST_LEVEL))
+    else:
+        manager("swarmpy network create --subnet 10.5.0.0/24 s_default")
+    manager.stdin = MAILU
+    done = manager(f"swarmpy stack deploy -d {OPTIONS}")
+    assert (done.status, "remove 10.5.0.254 from the dns of admin" in done.err, cluster.services) == (1, True, {})
+
+
+def test_trusting_a_fixed_address_warns(manager):
+    manager.stdin = MAILU.replace("dns: [", "environment: [TRUSTED_PROXIES=")
+    assert "to trust those, name 10.5.0.0/24" in manager(f"swarmpy stack deploy -d {OPTIONS}").err
