@@ -70,8 +70,16 @@ def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiag
         for item, entry in diagnostics.read_each(service.mapping, "volumes_from", f"services.{short}", values.text):
             other, _, access = entry.partition(":")
             mounts = _short_mounts(services[other], read_only=access == "ro") if other in services else []
-            fix = f"add {', '.join(mounts)} to the volumes of {short}" if mounts else "mount a named volume in both"
-            message = f"is not supported, and the data would be missing: remove it, and {fix}"
+            own = {mount.split(":")[1] for mount in _short_mounts(service, read_only=False)}
+            if missing := [mount for mount in mounts if mount.split(":")[1] not in own]:
+                fix = f"and add {', '.join(missing)} to the volumes of {short}"
+            else:
+                fix = (
+                    f"since {short} has its own mounts at all of those paths"
+                    if mounts
+                    else "and mount a named volume in both"
+                )
+            message = f"is not supported, and the data would be missing: remove it, {fix}"
             diagnostics.error(service.mapping["volumes_from"], f"services.{short}.{item}", message)
 
 
