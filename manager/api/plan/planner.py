@@ -155,14 +155,16 @@ class StackPlanner:
                 self._write_object(table, declared)
                 await asyncio.sleep(0)
         missing = [external for external in request.external if self._is_missing(external)]
-        can_write = not (self._has_errors or missing)  # otherwise each write would only repeat those errors
+        has_objects = not (self._has_errors or missing)
+        for external in missing:  # so that the writes can still show where the stack exceeds its quota
+            self._writes.store_stand_in(_TABLES[external.noun], external.name)
         self._writes.store_images(request.unsent_images.intersection(spec.task.container.image for spec in specs))
         # A deploy removes a pruned service as soon as another needs its ports, its data or its quota.
         for name in sorted(self._before.keys() - self._requested.keys()) if request.prune else ():
             self._writes.remove_service(name)
             await asyncio.sleep(0)
         for number, spec in enumerate(specs, 1):
-            self._write_service(spec, specs[number:], can_write=can_write)
+            self._write_service(spec, specs[number:], has_objects=has_objects)
             await asyncio.sleep(0)
         # An external object may exist but be hidden. So after a denial, report only those that belong to this stack.
         is_denied = any(finding.severity is Severity.DENIAL for finding in self._findings)
@@ -189,7 +191,8 @@ class StackPlanner:
         if not (review.refusals or review.conflicts):
             self._writes.store_object(table, spec)
 
-    def _write_service(self, spec: ServiceSpec, later: Sequence[ServiceSpec], *, can_write: bool) -> None:
+    def _write_service(self, spec: ServiceSpec, later: Sequence[ServiceSpec], *, has_objects: bool) -> None:
+        """Check and write a service. Without `has_objects`, a refused write would only repeat an object's error."""
         name, service = spec.name, find_service(self._view, self._stack, spec.name)
         step = plan_service(spec, service, ())
         if step.spec is None or step.action not in (DeployAction.CREATE, DeployAction.UPDATE):
@@ -200,14 +203,14 @@ class StackPlanner:
             return
         self._report(Severity.DENIAL, name, review.refusals)
         self._report(Severity.ERROR, name, review.conflicts)
-        if review.refusals or review.conflicts or not can_write:
+        if review.refusals or review.conflicts:
             return
         names = [other.name for other in later if other.name in self._before] if _is_exposed(spec) else []
         try:
             violations = self._writes.store_service(review.spec, self._services(names))
         except SwarmError as error:
             severity = Severity.DENIAL if error.code is Code.PERMISSION_DENIED else Severity.ERROR
-            self._report(severity, name, [Problem("", error.message)])
+            self._report(severity, name, [Problem("", error.message)] if has_objects else ())
             return
         self._written.add(name)
         for violation in violations:

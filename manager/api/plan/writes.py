@@ -19,16 +19,20 @@ from swarmpy.manager.api.service_writes import WriteOptions, create_service, rem
 from swarmpy.manager.deploys.results import find_service
 from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.overlay import PendingWritesView
-from swarmpy.manager.store.tables import NETWORKS, PAYLOADS, SERVICES, SWARM_IMAGES, Table
+from swarmpy.manager.store.tables import CONFIGS, NETWORKS, PAYLOADS, SECRETS, SERVICES, SWARM_IMAGES, Table
 from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
 from swarmpy.model.deploys.quota import QuotaViolation
+from swarmpy.model.networking.network import NetworkSpec
+from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.payloads import Payload
-from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.spec.secret import SecretSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.service import Service
 
 _DEPLOY_ID: Final = "plan"
+_SPECS: Final[dict[Table[Any], type[Any]]] = {NETWORKS: NetworkSpec, SECRETS: SecretSpec, CONFIGS: ConfigSpec}
 
 
 class TrialWrites:
@@ -50,6 +54,11 @@ class TrialWrites:
                 tx.update(table, encrypt_if_secret(tx, replace(row, spec=spec, number=row.number + 1), os.urandom))
             else:
                 tx.update(table, replace(row, spec=replace(row.spec, labels=spec.labels)))
+
+    def store_stand_in(self, table: Table[Any], name: str) -> None:
+        """Create an empty network, secret or config, if the name is free and belongs to the stack."""
+        if name.startswith(f"{self._stack}_") and not self.view.find(table, "name", name):
+            self.store_object(table, _SPECS[table](name=name, labels={STACK_LABEL: self._stack}))
 
     def store_images(self, references: Collection[str]) -> None:
         for reference in references:
