@@ -115,7 +115,7 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
     kind = request.WhichOneof("spec")
     if kind is None:
         raise invalid("there is no spec to check: send a service, network, secret or config spec")
-    if kind == "routes":  # COMPAT(0.11.0): the CLI of 0.9.0 checks a stack's routes this way
+    if kind == "routes":
         return _check_routes(view, request.routes)
     (spec_type, table), caller = _SPECS[kind], current_caller()
     requested = from_proto(getattr(request, kind), spec_type)

@@ -28,14 +28,14 @@ and methods are public only where the manual shows them."""
 _OTHER_TYPES: Final = """
     AuditPage BackupPoint BackupStatus BackupTarget CallerIdentity CertificateStatus ClientTransport Clock Cluster
     ClusterSpec Config ContainerAttachment ContainerConfig ContainerFigures ContainerProcess ContainerSession
-    CreatedBundle CreatedToken DrainImpact EdgeNodeStatus FileChange FileDefaults FileStat FileTree FoundImage
-    HistoryEntry ImageBlob ImageDetail ImageUpload Issuer JoinTokens KnownNetworks LocalImage LocalVolume LostData
-    MeshImpact Network Node NodeClient NodeDescription NodeEvent NodeStats NodeVerdict OmittedSettings PathLocations
-    PendingLogin PullStep PulledImage RegisteredImage RegistryAuth RemovedImages RepositoryAccess RestartRule
-    RouteStatus RunningTask SavedBackup Secret Service ServiceStats ServiceVersion SlotProgress SourceRevision
-    SpecCheck StackDeploy StackObject StackRestorePlan StackRollbackStep StatsPoint SwarmImage SwarmImageStatus
-    TargetAccess Task TaskConnection TaskSession TaskStats Token TransferPlan UnsavedDatabase Upgrade UpgradeArchive
-    UploadResult User VersionDiff VolumeTransfer
+    CreatedBundle CreatedToken DrainImpact DryRunResult EdgeNodeStatus FileChange FileDefaults FileStat FileTree
+    FoundImage HistoryEntry ImageBlob ImageDetail ImageUpload Issuer JoinTokens KnownNetworks LocalImage LocalVolume
+    LostData MeshImpact Network Node NodeClient NodeDescription NodeEvent NodeStats NodeVerdict OmittedSettings
+    PathLocations PendingLogin PlanRequest PullStep PulledImage RegisteredImage RegistryAuth RemovedImages
+    RepositoryAccess RestartRule RouteStatus RunningTask SavedBackup Secret Service ServiceStats ServiceVersion
+    SlotProgress SourceRevision SpecCheck StackDeploy StackObject StackRestorePlan StackRollbackStep StatsPoint
+    SwarmImage SwarmImageStatus TargetAccess Task TaskConnection TaskSession TaskStats Token TransferPlan
+    UnsavedDatabase Upgrade UpgradeArchive UploadResult User VersionDiff VolumeTransfer
 """
 """The exported types whose fields the page leaves out, because each field that it shows must keep working."""
 _MAX_LINE: Final = 80

@@ -105,6 +105,8 @@ if TYPE_CHECKING:
     from swarmpy.model.deploys.history import HistoryEntry as HistoryEntry
     from swarmpy.model.deploys.history import StackRollbackStep as StackRollbackStep
     from swarmpy.model.deploys.stack_deploy import StackDeploy as StackDeploy
+    from swarmpy.model.deploys.stack_plan import DryRunResult as DryRunResult
+    from swarmpy.model.deploys.stack_plan import PlanRequest as PlanRequest
     from swarmpy.model.logs.requests import RequestFilter as RequestFilter
     from swarmpy.model.logs.requests import RequestKind as RequestKind
     from swarmpy.model.networking.endpoints import AppProtocol as AppProtocol
@@ -269,6 +271,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.spec.container": "ContainerConfig RestartRule",
     "swarmpy.model.deploys.deploy_run": "DesiredService StackObject",
     "swarmpy.model.deploys.stack_deploy": "StackDeploy",
+    "swarmpy.model.deploys.stack_plan": "DryRunResult PlanRequest",
     "swarmpy.model.networking.endpoints": "AppProtocol PublishMode Transport",
     "swarmpy.model.reports.event": "NodeEvent",
     "swarmpy.model.deploys.history": "HistoryEntry StackRollbackStep",

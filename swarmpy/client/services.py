@@ -17,6 +17,7 @@ from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
 from swarmpy.errors import Code, Problem, precondition
 from swarmpy.model import features
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.service_spec import ServiceSpec, with_replicas
 from swarmpy.model.states import enum_name
@@ -412,6 +413,20 @@ class Services:
         conflicts = tuple(Problem(conflict.path, conflict.message) for conflict in response.conflicts)
         warnings, notes = tuple(response.warnings), tuple(response.notes)
         return SpecCheck(refusals, stored, response.user, warnings, conflicts, response.data_image, notes)
+
+    async def check_routes(self, stack: str, specs: Sequence[ServiceSpec]) -> None:
+        """Raise FAILED_PRECONDITION if deploying a stack's specs, in this order, would exceed a limit on routes."""
+        request = pb.CheckSpecRequest(routes=pb.CheckSpecRequest.StackRoutes(stack=stack))
+        for spec in specs:
+            # Only these options count toward a limit, and the others can be large.
+            routes = (
+                RouteSpec(
+                    route.host, route.port, path=route.path, compress=route.compress, forward_auth=route.forward_auth
+                )
+                for route in spec.routes
+            )
+            fill(request.routes.services.add(), ServiceSpec(name=spec.name, routes=tuple(routes)))
+        await self._call(self._stub.CheckSpec, request)
 
     async def plan(self, request: PlanRequest) -> DryRunResult:
         """Return the managers' dry run of a stack's deploy. Nothing is changed.

@@ -13,6 +13,7 @@ ONLY_LISTED = {
     Condition.MESH_MISSING,
     Condition.NODE_LEFT,
     Condition.NODE_REJOINED,
+    Condition.PERMISSION_MISSING,
     Condition.PORT_CLOSED,
     Condition.PORT_UNSERVED,
     Condition.PROGRAM_NEEDS_ATTENTION,
