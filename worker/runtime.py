@@ -65,11 +65,7 @@ from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.machine.permissions import read_permissions
 from swarmpy.worker.machine.publish_addresses import default_publish_addresses
 from swarmpy.worker.machine.reboot import MachineRebooter
-from swarmpy.worker.machine.resources import (
-    MachineInfo,
-    detect_machine,
-    read_docker_resources,
-)
+from swarmpy.worker.machine.resources import MachineInfo, detect_machine, read_docker_resources
 from swarmpy.worker.machine.source_addresses import host_addresses
 from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
@@ -82,7 +78,7 @@ from swarmpy.worker.secrets.store import SecretAndConfigDataStore
 from swarmpy.worker.session.endpoints import KernelEndpointState
 from swarmpy.worker.standalone.record import ContainerRecordStore
 from swarmpy.worker.task.draining import no_connections
-from swarmpy.worker.task.journal import FileJournal
+from swarmpy.worker.task.journal import FileJournal, held_ports
 from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import watch_oom_kills
 from swarmpy.worker.task.runner import TaskRunner
@@ -148,6 +144,7 @@ class TaskRuntime:
         self._machine = self._probe_machine(no_network)
         self._journal_writer = BackgroundWriter()
         make_directory(node_env.state_dir / "worker")
+        self._journal = FileJournal(node_env.state_dir / "worker" / "tasks", self._journal_writer)
         directories = (node_env.state_dir / "worker", node_env.state_dir / "containerd" / "root")
         self._disks = NodeDisks(probes_for(directories, clock), self._journal_writer, clock)
         self.programs = self._make_program_monitor()
@@ -358,7 +355,7 @@ class TaskRuntime:
     def _make_runner(self, executors: Mapping[Runtime, Executor], records: ContainerRecordStore) -> TaskRunner:
         return TaskRunner(
             executors=executors,
-            journal=FileJournal(self._node_env.state_dir / "worker" / "tasks", self._journal_writer),
+            journal=self._journal,
             wait_for_disk=self._disks.wait_for_write,
             timers=self.timers,
             clock=self._clock,
@@ -388,9 +385,9 @@ class TaskRuntime:
         state_dir = self._node_env.state_dir
         saved, passes_ufw = load_endpoints(state_dir), self._publish_driver != NFTABLES
         record = state_dir / "run" / GUARDED_PORTS_FILE
-        return PortGuard(
-            node_key(state_dir), record, saved, tasks, self.runner.recovered, self._clock, passes_ufw=passes_ufw
-        )
+        key, recovered = node_key(state_dir), self.runner.recovered
+        on_admission = None if self.networks is None else self.networks.request_repair
+        return PortGuard(key, record, saved, tasks, recovered, self._clock, on_admission, passes_ufw=passes_ufw)
 
     async def _guard_ports(self, task: Assignment, status: TaskStatus) -> None:
         if self.guard is not None:
@@ -498,7 +495,9 @@ class TaskRuntime:
             parent_of=no_macvlan_parent if local is None else local.parent_interface,
             mesh=self.mesh.layout,
             saved_endpoints=partial(load_endpoints, state_dir),
+            saved_ports=held_ports(self._journal, self._node_env.boot_id),
             enforce_guard=self._enforce_guard,
+            admission=lambda: None if self.guard is None else self.guard.admission,
         )
 
     def _uses_nftables_for_ports(self) -> bool:
@@ -625,7 +624,7 @@ class TaskRuntime:
 
 def _local_task(task: Assignment, status: TaskStatus) -> LocalTask:
     is_plain_process = task.version.task.runtime is Runtime.PROCESS and not has_own_network(task)
-    return LocalTask(task.id, task.service_id, status.host_ports, is_plain_process)
+    return LocalTask(task.id, task.service_id, status.host_ports, is_plain_process, task.version.ports)
 
 
 def node_key(state_dir: Path) -> str:

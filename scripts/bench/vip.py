@@ -148,7 +148,7 @@ class WrkRunner:
 def measure_changes(vips: VipTable, sock: NetfilterSocket, services: int) -> None:
     """Time what a worker does: building a namespace's table, changing one service, publishing one port."""
     wanted = [make_vip(number) for number in range(services)]
-    vips.remove()
+    vips.sync(())
     started_s = time.perf_counter()
     vips.ensure()
     vips.sync(wanted)

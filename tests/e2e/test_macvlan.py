@@ -19,7 +19,7 @@ from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link.pool import SubnetConstraints
 from swarmpy.worker.network.snapshot import NetworkSnapshot
-from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
+from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig, TaskPorts
 from tests.support.docker_cli import Docker
 from tests.support.link_hosts import Host, Hosts, can_reach, connect, listening
 from tests.support.overlay_swarm import IMAGE, SERVE, OverlaySwarm, resource_counts, service
@@ -72,7 +72,7 @@ def test_task_is_on_the_lan_and_still_served_by_its_node(hosts: Hosts) -> None:
             accepted.close()
             assert client == "10.83.0.65", "it is known there by its own address"
         assert can_reach(web, one.namespace, "10.83.0.2"), "its own node, which a macvlan does not reach"
-        first.publish(joint.address.ip, (HostPort(target=80, port=8080),))
+        first.publish(joint.address.ip, TaskPorts((HostPort(target=80, port=8080),)))
         with listening(web, "0.0.0.0"), connect(router.namespace, "10.83.0.2", 8080):
             pass  # the answer comes by the node, too, and not from an address that nobody has asked
         one.run(partial(first.detach, "web"))

@@ -13,6 +13,9 @@ import pytest
 from swarmpy.errors import Code, SwarmError
 from swarmpy.manager.allocator.subnets import FIRST_VNI, VNI_COUNT
 from swarmpy.model.networking import endpoints
+from swarmpy.worker.machine.netfilter.expressions import interface
+from swarmpy.worker.machine.netfilter.table import delete_table
+from swarmpy.worker.network.nft import host_rules
 from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, EgressConfig, HostPortForward, Transport
 from swarmpy.worker.network.nft.host_table import HostNftTable
 from swarmpy.worker.network.snapshot import PrivatePort
@@ -117,14 +120,14 @@ def test_internal_task_has_no_egress_but_is_reachable(lab: HostLab) -> None:
     """Its own namespace has no rules here, as if it had written its packets by itself."""
     link = f"{LINKS.prefix}{0:07}"
     lab.table.change(add=[published(8080)])
-    lab.table.set_internal_only(link, enclosed=True)
+    lab.table.set_task("task", {host_rules.INTERNAL_ONLY_SET: [interface(link)]})
     with tcp_server(lab.outside, OUTSIDE, 80, "out"), tcp_server(lab.host, HOST, 81, "host"):
         assert not lab.tasks[0].can_reach(OUTSIDE, 80)
         assert not lab.tasks[0].can_reach(HOST, 81)
         assert tcp_probe(lab.tasks[1], OUTSIDE, 80) == ("out", HOST)
         with tcp_server(lab.tasks[0], TASKS[0], 80, "web"):
             assert tcp_probe(lab.outside, HOST, 8080) == ("web", OUTSIDE)
-        lab.table.set_internal_only(link, enclosed=False)
+        lab.table.set_task("task", {})
         assert tcp_probe(lab.tasks[0], OUTSIDE, 80) == ("out", HOST)
 
 
@@ -238,11 +241,12 @@ def test_a_port_moves_to_another_task_in_one_step(lab: HostLab) -> None:
         assert tcp_probe(lab.outside, HOST, 8080)[0] == "new"
 
 
-def test_changes_are_idempotent_and_read_back(lab: HostLab) -> None:
+def test_changes_are_idempotent(lab: HostLab) -> None:
     ports = [published(8080), published(8081, 1), published(8080, transport="udp"), published(1, address="0.0.0.0")]
     for _ in range(2):
         lab.table.change(add=ports)
     after = HostNftTable(lab.socket, KEY, LINKS)
+    after.sync(ports)
     after.ensure()
     assert after.publications == lab.table.publications == frozenset(ports)
     for _ in range(2):
@@ -256,6 +260,7 @@ def test_changes_are_idempotent_and_read_back(lab: HostLab) -> None:
 def test_table_with_another_layout_is_replaced_and_keeps_its_ports(lab: HostLab) -> None:
     lab.table.change(add=[published(8080)])
     moved = HostNftTable(lab.socket, KEY, EgressConfig(LINKS.prefix, IPv4Network("172.18.16.0/20")))
+    moved.sync(lab.table.publications)
     moved.ensure()
     assert "ip saddr 172.18.16.0/20" in lab.host.ruleset()
     assert moved.publications == {published(8080)}
@@ -273,9 +278,8 @@ def test_foreign_table_with_our_name_is_replaced(lab: HostLab) -> None:
 def test_a_removed_table_leaves_nothing(lab: HostLab) -> None:
     lab.table.change(add=[published(8080)])
     for _ in range(2):
-        lab.table.remove()
+        delete_table(lab.socket, lab.table.name)
     assert lab.host.ruleset() == ""
-    assert lab.table.publications == frozenset()
 
 
 def test_rules_match_those_compiled_by_nft(lab: HostLab) -> None:
@@ -284,12 +288,13 @@ def test_rules_match_those_compiled_by_nft(lab: HostLab) -> None:
     lab.table.change(add=[published(8080), published(53, address="0.0.0.0", target_port=5353, transport="udp")])
     lab.table.change(add=[published(20000, target_port=5432, private=True)])
     lab.table.set_nodes([IPv4Address(HOST)])
-    lab.table.set_internal_only(f"{LINKS.prefix}{0:07}", enclosed=True)
     lab.table.set_task_ports([PrivatePort(HOST, endpoints.Transport.TCP, 20000)], IPv4Address(HOST))
     lab.table.set_gateways([IPv4Address("172.20.0.1")])
-    lab.table.set_local_addresses([IPv4Address("172.20.0.2")])
-    lab.table.set_bridged(map(IPv4Address, TASKS))
-    lab.table.set_lan_routed([IPv4Address(TASKS[1])])
+    first, second = ([IPv4Address(address).packed] for address in TASKS)
+    lab.table.set_task("link", {host_rules.INTERNAL_ONLY_SET: [interface(f"{LINKS.prefix}{0:07}")]})
+    lab.table.set_task("local", {host_rules.LOCAL_ADDRESSES_SET: [IPv4Address("172.20.0.2").packed]})
+    lab.table.set_task("first", {host_rules.BRIDGED: first})
+    lab.table.set_task("second", {host_rules.BRIDGED: second, host_rules.LAN_ROUTED_SET: second})
     by_nft = lab.namespace("by_nft")
     by_nft.run("nft", "-f", "-", text=(TEXTS / "host.nft").read_text())
     assert lab.host.ruleset() == by_nft.ruleset()

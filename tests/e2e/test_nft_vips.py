@@ -18,8 +18,10 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.worker.machine.netfilter.table import delete_table
 from swarmpy.worker.network.nft.dns_redirect import redirect_dns
 from swarmpy.worker.network.nft.vip import Vip, VipPort
+from swarmpy.worker.network.nft.vip_rules import TABLE
 from swarmpy.worker.network.nft.vip_waits import VipWaitTable
 from swarmpy.worker.network.nft.vips import VipTable
 from tests.support.netlab import ping, tcp_probe, tcp_server, udp_probe, udp_server
@@ -307,7 +309,7 @@ def test_dns_can_be_redirected_to_another_port(lab: VipLab) -> None:
 def test_a_removed_table_leaves_nothing(lab: VipLab) -> None:
     lab.table.sync([vip(0, 1), vip(address="10.0.1.3")])
     for _ in range(2):
-        lab.table.remove()
+        delete_table(lab.socket, TABLE)
     assert lab.client.ruleset() == ""
 
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import signal
+import socket
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
@@ -54,8 +56,16 @@ async def test_port_stays_with_its_current_container(node: Node, image: str) -> 
     publish = ("-p", "17082:80")
     await node.cli("run", "-d", "--name", "former", *publish, image)
     await node.cli("stop", "former")
-    await node.cli("run", "-d", "--name", "present", *publish, image)
+    await node.cli("run", "-d", "--name", "present", *publish, image, "nc", "-ll", "-p", "80", "-e", "echo", "here")
     await restart_worker(node)
+    await node.cli("run", "--rm", image, "true")  # the new worker has written its table
+
+    def request() -> bytes:
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", 17082), timeout=5) as sock:
+            return sock.recv(100)
+        return b""
+
+    assert await until(lambda: asyncio.to_thread(request), what="the port leads to the container") == b"here\n"
     third = await node.cli("run", "--name", "third", *publish, image, check=False)
     assert third.status == 125
     assert "tcp port 17082 is already allocated" in third.err

@@ -22,7 +22,7 @@ from swarmpy.worker.network.nft.host_rules import (
     HostPortForward,
     port_key,
     publication_elements,
-    read_publication,
+    read_port,
 )
 from swarmpy.worker.network.nft.host_table import HostNftTable
 from swarmpy.worker.network.nft.vip import Vip
@@ -30,16 +30,12 @@ from swarmpy.worker.network.nft.vip_rules import BACKENDS, REFUSED, TABLE, VIPS,
 from swarmpy.worker.network.nft.vips import VipTable
 from tests.support.netfilter import FakeNetfilter
 
-addresses = st.integers(0, 2**32 - 1).map(IPv4Address)
-ports = st.integers(0, 65535)
 verdicts = st.builds(NftVerdict, st.sampled_from(NftVerdictCode), st.text("abc-.", max_size=20))
 elements = st.builds(
     NftSetElement,
     st.binary(min_size=1, max_size=64),
     st.none() | st.binary(min_size=1, max_size=64) | verdicts,
-    st.booleans(),
 )
-publications = st.builds(HostPortForward, st.sampled_from(["tcp", "udp"]), addresses, ports, addresses, ports)
 few_publications = st.builds(
     HostPortForward,
     st.sampled_from(["tcp", "udp"]),
@@ -61,14 +57,6 @@ def test_attributes_round_trip(values: list[tuple[int, bytes]]) -> None:
 def test_elements_round_trip(element: NftSetElement) -> None:
     ((_, raw),) = iter_attributes(element.encode())
     assert decode_element(raw) == element
-
-
-@given(publications)
-def test_published_ports_round_trip(publication: HostPortForward) -> None:
-    elements = publication_elements([publication])
-    (pair,) = {**elements[PUBLISHED], **elements[PUBLISHED_ANY]}.items()
-    ((_, raw),) = iter_attributes(NftSetElement(*pair).encode())
-    assert read_publication(decode_element(raw)) == publication
 
 
 @given(st.lists(backends, unique=True), st.lists(backends, unique=True))
@@ -141,11 +129,12 @@ def test_published_ports_are_those_that_were_added_and_not_removed(steps: list[S
         wanted = (wanted - set(step.remove)) | set(add)
         assert table.publications == wanted
         sets = kernel.tables[table.name].sets
-        assert {read_publication(e) for name in (PUBLISHED, PUBLISHED_ANY) for e in sets[name].values()} == wanted
+        for name in (PUBLISHED, PUBLISHED_ANY):
+            assert {key: element.value for key, element in sets[name].items()} == publication_elements(wanted)[name]
+        assert len(sets[PUBLISHED]) + len(sets[PUBLISHED_ANY]) == len(wanted)
+        on_any = {(port.transport, port.port) for port in wanted if port.address.is_unspecified}
+        assert set(map(read_port, sets[PUBLISHED_ANY])) == on_any
         assert set(sets[HAIRPIN_SET]) == {port.target.packed * 2 for port in wanted}
-        again = HostNftTable(kernel, "abcdef012345", EgressConfig("sp", IPv4Network("172.18.0.0/20")))
-        again.ensure()
-        assert again.publications == wanted
 
 
 @given(st.binary(max_size=200))

@@ -43,7 +43,7 @@ from swarmpy.worker.network.networks import NodeNetworks
 from swarmpy.worker.network.teardown import tear_down_networks
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.store import SecretAndConfigDataStore
-from swarmpy.worker.task.journal import FileJournal
+from swarmpy.worker.task.journal import FileJournal, held_ports
 from swarmpy.worker.task.runner import TaskRunner
 from swarmpy.worker.volume.callbacks import ignore_change
 from swarmpy.worker.volume.mount_syscalls import unmount_below
@@ -200,7 +200,9 @@ class RigWorker:
         self.ports = PortPool(ADDRESS, clock=clock, rng=rng, ephemeral=range(32768, 61000))
         self.names = FakeNameService()
         place = NodeNetworkConfig(state, key, IPv4Address(ADDRESS))
-        self.networks = NodeNetworks(place, names=self.names, clock=clock, rng=rng)
+        journal = FileJournal(state / "worker" / "tasks")
+        saved_ports = held_ports(journal, BOOT)
+        self.networks = NodeNetworks(place, names=self.names, clock=clock, rng=rng, saved_ports=saved_ports)
         self.containers = ContainerSubsystem(
             state_dir=state,
             socket=socket,
@@ -227,7 +229,7 @@ class RigWorker:
         self.timers = Timers(clock)
         self.runner = TaskRunner(
             executors={Runtime.CONTAINER: self.containers.executor},
-            journal=FileJournal(state / "worker" / "tasks"),
+            journal=journal,
             timers=self.timers,
             clock=clock,
             rng=rng,

@@ -3,22 +3,65 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from functools import lru_cache
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from pathlib import Path
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
-from swarmpy.model.networking.endpoints import EndpointsUpdate, NodeAddress, ServicePort, TaskHostPorts
-from swarmpy.model.networking.port_sources import allowed_networks
+from swarmpy.model.base import Model
+from swarmpy.model.networking.endpoints import (
+    WILDCARD_ADDRESS,
+    EndpointsUpdate,
+    NodeAddress,
+    PublishMode,
+    ServicePort,
+    TaskHostPorts,
+)
+from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, allowed_networks
+from swarmpy.worker.machine.routes import route_device
 
 GUARDED_PORTS_FILE: Final = "guarded-ports"
-"""The file in `run/` that lists the ports whose clients nftables checks. It exists while that table may."""
+"""The file in `run/` with the `GuardRecord`. It exists while the port guard's table may."""
+
+
+class GuardRecord(Model, frozen=True):
+    """What the port guard knows beyond the endpoints, for the load balancer and for the next worker.
+
+    Attributes:
+        devices: the name prefixes of the devices whose clients pass every list.
+        sources: the lists of the restricted ports for which `is_listed_by_guard` holds, by `port_name`.
+        host_mode: each task's host-mode ports, which it keeps when its service's ports change.
+    """
+
+    devices: tuple[str, ...] = ()
+    sources: dict[str, tuple[str, ...]] = msgspec.field(default_factory=dict)
+    host_mode: dict[str, tuple[ServicePort, ...]] = msgspec.field(default_factory=dict)
+
+
+def read_guard_record(path: Path) -> GuardRecord:
+    """Return the record, or an empty record if there is none that can be read."""
+    try:
+        status = path.stat()
+        return _decode(path, (status.st_ino, status.st_mtime_ns, status.st_size))
+    except (OSError, msgspec.DecodeError):
+        return GuardRecord()
+
+
+@lru_cache(maxsize=1)
+def _decode(path: Path, _version: object) -> GuardRecord:
+    return msgspec.json.decode(path.read_bytes(), type=GuardRecord)
+
+
+def is_listed_by_guard(port: ServicePort) -> bool:
+    """Return whether a port's list depends on the node: on its tasks, or on the sources that its ufw allows."""
+    return port.mode is PublishMode.HOST or port.allow == CLOSED_BY_DEFAULT
 
 
 def port_name(port: ServicePort) -> str:
-    """Return a port's entry in `GUARDED_PORTS_FILE`."""
-    return f"{port.address}:{port.published}/{port.transport.name}"
+    return f"{port.address or WILDCARD_ADDRESS}:{port.published}/{port.transport.name}"
 
 
 class NodeRows:
@@ -61,13 +104,12 @@ class NodeRows:
 def admits(rows: NodeRows, guarded_ports: Path, port: ServicePort, client: str) -> bool:
     """Return whether the load balancer may serve a client of a port that has an `allow` list.
 
-    nftables normally drops the other clients, and also knows the sources that ufw allows. This check protects the port
-    until those rules are installed, and on a node without root.
+    nftables normally drops the other clients first. The load balancer never relies on that, because the rules may have
+    been flushed when the client connected.
     """
-    address = ip_address(client)
-    if address.is_loopback or address in rows.addresses or any(address in net for net in allowed_networks(port.allow)):
+    address, allow = ip_address(client), port.allow
+    if is_listed_by_guard(port):
+        allow = read_guard_record(guarded_ports).sources.get(port_name(port), allow)
+    if address.is_loopback or address in rows.addresses or any(address in net for net in allowed_networks(allow)):
         return True
-    try:
-        return port_name(port) in guarded_ports.read_text().split()
-    except OSError:
-        return False
+    return f"{route_device(address)}\0".startswith(read_guard_record(guarded_ports).devices)

@@ -10,6 +10,7 @@ from collections.abc import Iterable, Mapping
 from typing import Protocol
 
 from swarmpy.model.networking.endpoints import Backend, HostPort, PublishMode, ServiceEndpoint, ServicePort, Transport
+from swarmpy.model.networking.port_sources import ANY
 from swarmpy.worker.dataplane.listeners import ListenerSpec, ListenerSpecs
 from swarmpy.worker.dataplane.protocol import NodePort, TaskNamespace
 from swarmpy.worker.dataplane.proxy.api import ListenKey
@@ -73,4 +74,5 @@ def _service_name(port: NodePort) -> str:
 
 def _to_service_port(port: NodePort) -> ServicePort:
     transport = Transport[port.transport.upper()]
-    return ServicePort(target=port.port, published=port.port, transport=transport, mode=PublishMode.HOST)
+    # A port with a list has its clients checked, and the guard's record then has the real list.
+    return ServicePort(port.port, port.port, transport, mode=PublishMode.HOST, allow=(ANY,))

@@ -13,16 +13,17 @@ from typing import Final
 
 from swarmpy.worker.dataplane.proxy.api import ListenKey
 from swarmpy.worker.machine.netfilter.batch import (
+    DESTINATION_KEY,
+    ENDPOINT,
     NetfilterHook,
     NftBaseChain,
     NftBatch,
     NftSet,
-    NftSetElement,
-    NftSetField,
 )
 from swarmpy.worker.machine.netfilter.expressions import FIRST_REGISTER, FIRST_WORD, DestinationNat, NftSetLookup
 from swarmpy.worker.machine.netfilter.matches import LOAD_DESTINATION, PROTOCOLS, destination_key, endpoint
 from swarmpy.worker.machine.netfilter.sock import Netfilter
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, TableSync
 
 PREFIX: Final = "swarmpyvips_"
 VIPS: Final = "vips"
@@ -44,7 +45,7 @@ class VipTable:
     def __init__(self, sock: Netfilter, vip_prefix: str) -> None:
         self._sock = sock
         self._table = PREFIX + vip_prefix.replace(".", "_")
-        self._redirects: dict[ListenKey, int] | None = None
+        self._kernel = TableSync()
 
     def claim(self) -> None:
         """Create the table if it does not exist.
@@ -60,39 +61,14 @@ class VipTable:
         """Make `redirects` the full set of redirects. The first call replaces whatever a previous process left.
 
         Raises:
-            SwarmError: the kernel rejected the batch. The next call rebuilds the table.
+            SwarmError: the kernel rejected the batch.
         """
-        if redirects == self._redirects:
-            return
-        batch = NftBatch()
-        before, self._redirects = self._redirects, None
-        if before is None:
-            self._add_layout(batch)
-        changed = [key for key, port in (before or {}).items() if redirects.get(key) != port]
-        batch.delete_elements(self._table, VIPS, [_element(key, (before or {})[key]) for key in changed])
-        new = [key for key, port in redirects.items() if (before or {}).get(key) != port]
-        batch.add_elements(self._table, VIPS, [_element(key, redirects[key]) for key in new])
-        self._sock.commit(batch)
-        self._redirects = dict(redirects)
-
-    def _add_layout(self, batch: NftBatch) -> None:
-        table = self._table
-        batch.add_table(table, owned=True)  # deleting a missing table would fail, so make sure that it exists
-        batch.delete_table(table)
-        batch.add_table(table, owned=True)
-        batch.add_set(
-            table,
-            NftSet(
-                VIPS,
-                (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT),
-                (NftSetField.ADDRESS, NftSetField.PORT),
-            ),
-        )
-        batch.add_chain(table, "output", NftBaseChain("nat", NetfilterHook.OUTPUT, _CHAIN_PRIORITY))
-        to = DestinationNat(FIRST_REGISTER, FIRST_WORD + 1)
-        batch.add_rule(table, "output", *LOAD_DESTINATION, NftSetLookup(VIPS, into=FIRST_REGISTER), to)
-
-
-def _element(key: ListenKey, port: int) -> NftSetElement:
-    address = IPv4Address(key.address)
-    return NftSetElement(destination_key(address, PROTOCOLS[key.transport], key.port), endpoint(address, port))
+        elements = {}
+        for key, port in redirects.items():
+            address = IPv4Address(key.address)
+            elements[destination_key(address, PROTOCOLS[key.transport], key.port)] = endpoint(address, port)
+        lookup = NftSetLookup(VIPS, into=FIRST_REGISTER)
+        rule = (*LOAD_DESTINATION, lookup, DestinationNat(FIRST_REGISTER, FIRST_WORD + 1))
+        chains = {"output": NftChain([rule], NftBaseChain("nat", NetfilterHook.OUTPUT, _CHAIN_PRIORITY))}
+        sets = {NftSet(VIPS, DESTINATION_KEY, ENDPOINT): elements}
+        self._kernel.sync(self._sock, NftTable(self._table, chains, sets, owned=True))

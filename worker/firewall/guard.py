@@ -3,36 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import msgspec
 import structlog
 
+from swarmpy.daemon.node_address import default_source
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.cluster.activities import Activity
-from swarmpy.model.networking.endpoints import (
-    EndpointsUpdate,
-    HostPort,
-    PublishMode,
-    ServiceEndpoint,
-    ServicePort,
-    Transport,
-)
+from swarmpy.model.networking.endpoints import EndpointsUpdate, PublishMode, ServiceEndpoint, Transport
 from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT, is_restricted
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock
 from swarmpy.util.files import write_atomic
 from swarmpy.worker.concurrency.activities import attempt
-from swarmpy.worker.dataplane.port_access import NodeRows, port_name
+from swarmpy.worker.dataplane.port_access import GuardRecord, NodeRows, is_listed_by_guard, port_name, read_guard_record
 from swarmpy.worker.firewall import guard_plan
 from swarmpy.worker.firewall.guard_plan import GuardPlan, LocalTask
 from swarmpy.worker.machine.ufw import Ufw, UfwRule
+from swarmpy.worker.network.link.names import own_devices
 from swarmpy.worker.network.repair_loop import SETTLE_S, keep_repaired
 
 if TYPE_CHECKING:
     from swarmpy.worker.firewall.guard_table import GuardTable
+    from swarmpy.worker.machine.netfilter.table import NftTable
 
 _NO_RULES: Final = GuardPlan()
 _log = structlog.get_logger()
@@ -46,9 +44,11 @@ class PortGuard:
     Args:
         record: the path of `GUARDED_PORTS_FILE`.
         tasks: returns the node's tasks that hold ports, once `recovered` is set.
+        on_admission: called when `admission` has changed.
         passes_ufw: whether ingress ports pass the host's firewall.
 
     Attributes:
+        admission: the rules that each table with DNAT must include; None if no port is restricted.
         problem: why the rules are not in force; empty if they are.
     """
 
@@ -62,14 +62,17 @@ class PortGuard:
         tasks: Callable[[], Iterable[LocalTask]],
         recovered: asyncio.Event,
         clock: Clock,
+        on_admission: Callable[[], None] | None = None,
         *,
         passes_ufw: bool,
     ) -> None:
         self._key, self._record, self._tasks, self._recovered = key, record, tasks, recovered
-        self._clock, self._passes_ufw = clock, passes_ufw
+        self._clock, self._on_admission, self._passes_ufw = clock, on_admission, passes_ufw
         self._rows = NodeRows()
         self._services: dict[str, ServiceEndpoint] = {}
-        self._host_mode: dict[str, dict[HostPort, ServicePort]] = {}
+        self._saved = read_guard_record(record)
+        self._host_mode = self._saved.host_mode
+        self.admission: NftTable | None = None
         self._shared: Collection[tuple[str, int, Transport]] = ()
         self._installed: GuardPlan | None = None if record.exists() else _NO_RULES
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
@@ -113,7 +116,7 @@ class PortGuard:
             port.address or port.port == port.target for port in task.ports
         ):
             is_enforced = await self.enforce()
-            ports = guard_plan.host_mode_ports(self._services, task).values()
+            ports = self._host_mode.get(task.id, ())
             if not is_enforced and any(is_restricted(port.allow) for port in ports):
                 raise precondition(f"{self.problem}; publish the port in ingress mode, or with allow=any")
 
@@ -139,12 +142,7 @@ class PortGuard:
         async with self._lock:
             try:
                 with attempt(Activity.PORT_GUARD):
-                    plan, ports = await self._plan()
-                    if plan != self._installed or verify:
-                        installed, self._installed = self._installed, None
-                        self._has_rules.set()
-                        await run_to_completion(asyncio.to_thread(self._install, plan, installed, ports, verify=verify))
-                        self._installed = plan
+                    await self._apply(*await self._plan(), verify=verify)
                 self.problem = ""
             except SwarmError as error:
                 problem = f"the nftables rules that guard this node's ports cannot be installed: {error.message}"
@@ -153,22 +151,46 @@ class PortGuard:
                 self.problem = problem
         return not self.problem
 
-    async def _plan(self) -> tuple[GuardPlan, Sequence[ServicePort]]:
+    async def _plan(self) -> tuple[GuardPlan, GuardRecord]:
         tasks, group = [*self._tasks()], guard_plan.group_ports
-        # A task keeps a port, and so its rule, after an update has removed the port from the service.
         self._host_mode = {
-            task.id: self._host_mode.get(task.id, {}) | guard_plan.host_mode_ports(self._services, task)
+            task.id: own
             for task in tasks
+            if (own := guard_plan.host_mode_ports(self._services, task, self._host_mode.get(task.id, ())))
         }
-        ports = [port for own in self._host_mode.values() for port in own.values() if is_restricted(port.allow)]
+        ports = [port for own in self._host_mode.values() for port in own if is_restricted(port.allow)]
         ports += guard_plan.ingress_ports(self._services.values(), self._shared)
         ufw = await asyncio.to_thread(_ufw_rules) if any(port.allow == CLOSED_BY_DEFAULT for port in ports) else ()
+        sources = [(port, guard_plan.port_sources(port, ufw, passes_ufw=self._passes_ufw)) for port in ports]
+        private = frozenset(guard_plan.process_ports(self._services, tasks) if self._rows.nodes else ())
         plan = GuardPlan(
-            restricted=group((port, guard_plan.port_sources(port, ufw, passes_ufw=self._passes_ufw)) for port in ports),
+            restricted=group(sources),
             masked=group((port, ()) for port in guard_plan.masked_ports(self._services.values())),
-            private=frozenset(guard_plan.process_ports(self._services, tasks) if self._rows.nodes else ()),
+            private=private,
+            # Without a route to the placeholder address, the kernel would not send a process's replies.
+            masks_private=bool(private and default_source(socket.AF_INET)),
         )
-        return plan if plan == _NO_RULES else plan._replace(nodes=self._rows.addresses), ports
+        if plan == _NO_RULES:
+            return plan, GuardRecord(host_mode=self._host_mode)
+        recorded = {
+            port_name(port): port.allow if port.allow != CLOSED_BY_DEFAULT else tuple(map(str, networks))
+            for port, networks in sources
+            if is_listed_by_guard(port)
+        }
+        return plan._replace(nodes=self._rows.addresses), GuardRecord(own_devices(self._key), recorded, self._host_mode)
+
+    async def _apply(self, plan: GuardPlan, record: GuardRecord, *, verify: bool) -> None:
+        if record != self._saved:
+            await run_to_completion(asyncio.to_thread(self._save_record, record))
+        if plan != self._installed or verify:
+            self._installed, admission = None, self.admission
+            self._has_rules.set()
+            try:
+                await run_to_completion(asyncio.to_thread(self._install, plan, verify=verify))
+            finally:
+                if self.admission != admission and self._on_admission is not None:
+                    self._on_admission()
+            self._installed = plan
 
     @cached_property
     def _table(self) -> GuardTable:
@@ -177,27 +199,23 @@ class PortGuard:
 
         return GuardTable(self._key)
 
-    def _install(
-        self, plan: GuardPlan, installed: GuardPlan | None, ports: Sequence[ServicePort], *, verify: bool
-    ) -> None:
+    def _install(self, plan: GuardPlan, *, verify: bool) -> None:
+        from swarmpy.worker.firewall.guard_table import ipv4_admission
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
 
-        is_new = installed is None or installed == _NO_RULES or plan.restricted != installed.restricted
-        if is_new:
-            self._save_record(())  # meanwhile, the load balancer checks the clients
+        self.admission = ipv4_admission(self._key, plan)
         with NetfilterSocket.open() as sock:
             self._table.sync(sock, plan, verify=verify)
-        if plan == _NO_RULES:
+        if plan == _NO_RULES and self._saved == GuardRecord():
             self._record.unlink(missing_ok=True)
-        elif is_new:
-            self._save_record(ports)
 
-    def _save_record(self, ports: Iterable[ServicePort]) -> None:
+    def _save_record(self, record: GuardRecord) -> None:
         try:
-            write_atomic(self._record, "\n".join(map(port_name, ports)).encode(), durable=False)
-        except SwarmError as error:  # the disk is full
+            write_atomic(self._record, msgspec.json.encode(record), durable=False)
+        except SwarmError as error:  # the disk is full, and the next pass tries again
             _log.warning("guarded_ports_save_failed", error=error.message)
-            self._record.unlink(missing_ok=True)
+        else:
+            self._saved = record
 
 
 def _ufw_rules() -> Sequence[UfwRule]:

@@ -25,12 +25,16 @@ PortNumber = tuple[Transport, int]
 
 
 class LocalTask(NamedTuple):
-    """A task of this node. `is_plain_process` means that it listens on the host's own addresses."""
+    """A task of this node. `is_plain_process` means that it listens on the host's own addresses.
+
+    `declared` has the ports of its assignment, with the lists that they had when the assignment was sent.
+    """
 
     id: str
     service_id: str
     ports: tuple[HostPort, ...]
     is_plain_process: bool = False
+    declared: tuple[ServicePort, ...] = ()
 
 
 class PortGroup(NamedTuple):
@@ -48,12 +52,14 @@ class GuardPlan(NamedTuple):
         restricted: the ports that accept only their `sources`.
         masked: the ports whose public clients are marked, so that tasks see them as `PUBLIC_CLIENT_ADDRESS`.
         private: the ports of plain processes.
+        masks_private: whether those processes see the marked clients that nodes relay as `PUBLIC_CLIENT_ADDRESS`.
     """
 
     nodes: frozenset[IPv4Address | IPv6Address] = frozenset()
     restricted: tuple[PortGroup, ...] = ()
     masked: tuple[PortGroup, ...] = ()
     private: frozenset[PortNumber] = frozenset()
+    masks_private: bool = False
 
 
 def ingress_ports(
@@ -72,17 +78,28 @@ def ingress_ports(
                 yield port
 
 
-def host_mode_ports(services: Mapping[str, ServiceEndpoint], task: LocalTask) -> dict[HostPort, ServicePort]:
-    """Return the service's entry for each host-mode port of a task, with the number that the port has on this node."""
-    ports = services[task.service_id].ports if task.service_id in services else ()
-    by_key = {(port.target, port.transport, port.published): port for port in ports if port.mode is PublishMode.HOST}
-    found = {}
-    for own in task.ports:
-        port = by_key.get((own.target, own.transport, own.port)) or by_key.get((own.target, own.transport, 0))
-        # Without an address, a port is for other nodes, unless its task is on the host's network.
-        if port is not None and (own.address or own.port == own.target):
-            found[own] = replace(port, published=own.port)
-    return found
+def host_mode_ports(
+    services: Mapping[str, ServiceEndpoint], task: LocalTask, earlier: Iterable[ServicePort] = ()
+) -> tuple[ServicePort, ...]:
+    """Return the latest known entry for each host-mode port of a task, with the number that it has on this node.
+
+    A task may start before its endpoints arrive, and keeps a port after an update has removed it from the service.
+
+    Args:
+        earlier: the previous result for this task.
+    """
+    current = services[task.service_id].ports if task.service_id in services else ()
+    newest_first = [
+        {(port.target, port.transport, port.published): port for port in ports if port.mode is PublishMode.HOST}
+        for ports in (current, earlier, task.declared)
+    ]
+    found: list[ServicePort] = []
+    # Without an address, a port is for other nodes, unless its task is on the host's network.
+    for own in (own for own in task.ports if own.address or own.port == own.target):
+        entries = (ports.get((own.target, own.transport, number)) for ports in newest_first for number in (own.port, 0))
+        matching = [port for port in entries if port and (not own.address or port.address in ("", own.address))]
+        found += [replace(port, published=own.port) for port in matching[:1]]
+    return tuple(found)
 
 
 def process_ports(services: Mapping[str, ServiceEndpoint], tasks: Iterable[LocalTask]) -> Iterator[PortNumber]:

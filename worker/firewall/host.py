@@ -124,7 +124,7 @@ class FirewallHost:
         """Return the ports that go straight to a container from all of the host's addresses, and so bypass ufw."""
         from swarmpy.worker.machine.netfilter import dump
         from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
-        from swarmpy.worker.network.nft.host_rules import PUBLISHED_ANY, read_publication
+        from swarmpy.worker.network.nft.host_rules import PUBLISHED_ANY, read_port
         from swarmpy.worker.network.nft.host_table import PREFIX
 
         with NetfilterSocket.open() as sock:
@@ -134,10 +134,7 @@ class FirewallHost:
                 if error.code is not Code.NOT_FOUND:
                     raise
                 return set()  # the node has no containers
-        return {
-            PortRule.for_port(publication.transport, publication.port)
-            for publication in map(read_publication, elements)
-        }
+        return {PortRule.for_port(*read_port(element.key)) for element in elements}
 
     def accept_task_traffic(self) -> None:
         """Add accept rules for task traffic to iptables' chains. Call this before enabling ufw, which makes them drop.

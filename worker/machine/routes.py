@@ -6,14 +6,17 @@ Cluster networks must not overlap these subnets, or tasks could not reach the ho
 from __future__ import annotations
 
 import socket
+import struct
+import sys
 from collections.abc import AsyncGenerator, Iterable
-from ipaddress import IPv4Address, IPv4Network
+from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from pathlib import Path
 from typing import Final
 
 from swarmpy.daemon.client import wait_ready
 from swarmpy.linux.interface_addresses import discard_notifications
 from swarmpy.util.clock import Clock
+from swarmpy.worker.machine.netfilter import attributes
 
 TABLE: Final = Path("/proc/net/route")
 MAX_SUBNETS: Final = 256
@@ -21,6 +24,8 @@ MAX_SUBNETS: Final = 256
 SETTLE_S: Final = 0.5
 _READ_CHARACTERS: Final = 1 << 20
 _ROUTE_GROUPS: Final = 0x40 | 0x400  # RTMGRP_IPV4_ROUTE and RTMGRP_IPV6_ROUTE
+_ROUTE_MESSAGE: Final = struct.Struct("=IHH8xBB10x")  # length, type, flags; family, prefix length
+_NEW_ROUTE, _GET_ROUTE, _DESTINATION, _DEVICE = 24, 26, 1, 4
 MESH_GUARD_METRIC: Final = 2_000_004_788
 """The metric that identifies the `unreachable` route for the WireGuard mesh's address range.
 
@@ -69,6 +74,23 @@ def _merge_siblings(networks: Iterable[IPv4Network]) -> set[IPv4Network]:
 def _address(field: str) -> IPv4Address:
     """Parse an address written as a hexadecimal number in host byte order."""
     return IPv4Address(socket.ntohl(int(field, 16)))
+
+
+def route_device(address: IPv4Address | IPv6Address) -> str:
+    """Return the interface through which the machine reaches an address, or an empty string if there is none."""
+    family = socket.AF_INET if address.version == 4 else socket.AF_INET6
+    destination = attributes.attribute(_DESTINATION, address.packed)
+    length = _ROUTE_MESSAGE.size + len(destination)
+    request = _ROUTE_MESSAGE.pack(length, _GET_ROUTE, attributes.NLM_F_REQUEST, family, address.max_prefixlen)
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, socket.NETLINK_ROUTE) as sock:
+            sock.send(request + destination)
+            response = sock.recv(4096)  # the kernel has responded when `send` returns
+        is_found = _ROUTE_MESSAGE.unpack_from(response)[1] == _NEW_ROUTE
+        index = attributes.parse(response[_ROUTE_MESSAGE.size :]).get(_DEVICE, b"") if is_found else b""
+        return socket.if_indextoname(int.from_bytes(index, sys.byteorder))
+    except OSError:
+        return ""
 
 
 async def watch_changes(clock: Clock, settle_s: float = SETTLE_S) -> AsyncGenerator[None, None]:

@@ -8,16 +8,17 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Set
 from dataclasses import replace
 from ipaddress import IPv4Address, IPv4Interface, IPv4Network
 from types import TracebackType
-from typing import Self
+from typing import Final, Self
 
 import structlog
 
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.networking.endpoints import HostPort, Transport
-from swarmpy.model.spec.container import PortBinding
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.util.clock import Clock
 from swarmpy.worker.machine import namespace
+from swarmpy.worker.machine.netfilter.expressions import interface
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
+from swarmpy.worker.machine.netfilter.table import NftTable
 from swarmpy.worker.network.esp.ipsec_manager import IpsecManager
 from swarmpy.worker.network.ipv6_egress import Ipv6Egress
 from swarmpy.worker.network.kernel_ports import TRANSPORTS, PublishedPortDnatRules
@@ -31,16 +32,18 @@ from swarmpy.worker.network.link.paths import MeshUnderlay, NodeNetworkConfig
 from swarmpy.worker.network.link.pool import POOLS, SubnetConstraints
 from swarmpy.worker.network.link.veth import LocalNetworkAddress, VethPair
 from swarmpy.worker.network.mesh.layout import MeshLayout
+from swarmpy.worker.network.nft import host_rules
 from swarmpy.worker.network.nft.conntrack import Conntrack
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
-from swarmpy.worker.network.nft.host_rules import EgressConfig as TaskLinks
-from swarmpy.worker.network.nft.host_rules import HostPortForward
+from swarmpy.worker.network.nft.host_rules import EgressConfig, HostPortForward, port_key
 from swarmpy.worker.network.nft.host_table import HostNftTable
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
+from swarmpy.worker.network.records import StoredNetwork
 from swarmpy.worker.network.snapshot import NetworkSnapshot, PrivatePort, VipUpdate
 from swarmpy.worker.network.task_tables import TaskVipTableManager
-from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
+from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig, TaskPorts
 
+_NOTHING_STORED: Final = StoredNetwork()
 _log = structlog.get_logger()
 
 
@@ -54,13 +57,16 @@ class HostNetwork:
         rng: random.Random,
         constraints: SubnetConstraints,
         mesh: MeshLayout | None = None,
+        stored: StoredNetwork = _NOTHING_STORED,
+        admission: Callable[[], NftTable | None] = lambda: None,
     ) -> None:
-        """Open the netlink sockets, and create or reuse the gateway and the host table.
+        """Open the netlink sockets, create or reuse the gateway, and build the host's tables from `stored`.
 
         Args:
             rng: shuffles the order in which each task round-robins over a service's backends.
             constraints: the ranges that the tasks' subnet must not overlap.
             mesh: the node's mesh settings, if its cluster has a mesh.
+            admission: returns the port guard's rules for the tables that forward ports.
 
         Raises:
             SwarmError: the kernel rejects a request, or no subnet is free.
@@ -87,7 +93,8 @@ class HostNetwork:
                 tunnel_port(config.tunnel_port(encrypted=is_encrypted), config.data_address)
                 for is_encrypted in (False, True)
             ]
-            self._table = HostNftTable(self._sock, config.key, TaskLinks(gateway.prefix, gateway.subnet, tuple(ports)))
+            task_links = EgressConfig(gateway.prefix, gateway.subnet, tuple(ports))
+            self._table = HostNftTable(self._sock, config.key, task_links, admission)
             self._conntrack = Conntrack(self._sock)
             self._kernel_ports = PublishedPortDnatRules(
                 self._sock, config, self._table, self._conntrack, LegacyIptables(), clock.monotonic
@@ -99,13 +106,28 @@ class HostNetwork:
             self._shadowed_peers: frozenset[IPv4Address] = frozenset()
             self._log_shadowed_peers(constraints.peers)
             self._addresses = dict(AddressLeaseStore(config.leases).read(gateway.subnet).held)
-            self._local_addresses: dict[str, tuple[IPv4Address, ...]] = {}
-            self._bridged: set[str] = set()
-            self._lan_routed: set[str] = set()
-            self.sync()
+            self._restore(stored)
         except BaseException:
             self.close()
             raise
+
+    def _restore(self, stored: StoredNetwork) -> None:
+        """Write the host's tables once they are complete, so that running tasks lose no traffic."""
+        self._set_nodes(stored.nodes)
+        self._set_task_ports(stored.private_ports)
+        self._table.set_gateways(gateway.ip for gateway in stored.gateways)
+        for wiring in stored.wirings:
+            self._update_task_sets(wiring)
+        # The journal may lag, so two tasks may claim one port. That must not keep the table from being written.
+        by_port = {
+            port_key(forward): forward
+            for task_id in stored.ports.keys() & self._addresses.keys()
+            for forward in self._forwards(self._addresses[task_id], stored.ports[task_id])
+        }
+        self._table.sync(by_port.values())
+        self._ipv6.reattach(stored.wirings)
+        self.sync()
+        self._conntrack.delete_port_flows(by_port.values(), by_port.values())  # those that began without the table
 
     def __enter__(self) -> Self:
         return self
@@ -137,7 +159,8 @@ class HostNetwork:
         """
         self.ipsec.repair()
         device = names.mesh(self._config.key) if self._is_on_mesh else ""
-        self._table.links = replace(self._table.links, is_router=routing.enable_forwarding(), tunnel_device=device)
+        is_router, lookalikes = routing.enable_forwarding(), routing.lookalikes(self._config.key)
+        self._table.links = replace(self._table.links, is_router=is_router, tunnel_device=device, lookalikes=lookalikes)
         self._table.ensure()
         self._ipv6.sync()
         messages = (*self._forwarding.ensure(), *self._ipv6.problems)
@@ -165,10 +188,6 @@ class HostNetwork:
         if is_changed:
             for wiring in wirings:
                 self.repair_links(wiring)
-
-    @property
-    def knows_nodes(self) -> bool:
-        return self._table.knows_nodes
 
     def _set_nodes(self, nodes: Collection[IPv4Address]) -> None:
         """Set the nodes' data addresses.
@@ -206,9 +225,8 @@ class HostNetwork:
             self._set_neighbours(snapshot.neighbours)
         for link in wiring.links:
             self._join(wiring, link)
-        self._table.set_internal_only(names.host_end(self._config.key, wiring.task_id), enclosed=wiring.enclosed)
+        self._update_task_sets(wiring)  # before the link is up, and again when the task has an address
         local_addresses = tuple(map(_local_network_address, wiring.local_links))
-        self._set_local_addresses({wiring.task_id: tuple(local_address.address for local_address in local_addresses)})
         veth = None
         if wiring.way_out:
             by_node = not self._router(wiring)
@@ -248,11 +266,6 @@ class HostNetwork:
 
     def reattach(self, wirings: Iterable[TaskNetworkConfig]) -> None:
         """Reattach to the networks and VIP tables of a previous worker's tasks, so that endpoint updates reach them."""
-        wirings = tuple(wirings)
-        self._set_local_addresses(
-            {wiring.task_id: tuple(IPv4Address(link.address) for link in wiring.local_links) for wiring in wirings}
-        )
-        self._update_task_sets(*wirings)
         for wiring in wirings:
             try:
                 if self._has_namespace(wiring):
@@ -288,28 +301,21 @@ class HostNetwork:
             self.links.leave_network(wiring.task_id, link.row.id)
         self.links.leave_gateway(wiring.task_id)
 
-    def _set_local_addresses(self, addresses_by_task: Mapping[str, tuple[IPv4Address, ...]]) -> None:
-        """Record tasks' addresses on node-local networks. A new task may share an address with one that is leaving."""
-        self._local_addresses = {
-            task_id: existing
-            for task_id, existing in {**self._local_addresses, **addresses_by_task}.items()
-            if existing
-        }
-        self._table.set_local_addresses(itertools.chain.from_iterable(self._local_addresses.values()))
-
     def _router(self, wiring: TaskNetworkConfig) -> str:
         """Return the task's LAN router, or "" if the router is this node. A macvlan cannot reach its own host."""
         return "" if wiring.router == str(self._config.public_address) else wiring.router
 
-    def _update_task_sets(self, *wirings: TaskNetworkConfig) -> None:
-        """Update two nftables sets of task addresses: tasks on the default bridge, and tasks that use a LAN router."""
-        tasks = {wiring.task_id for wiring in wirings}
-        self._bridged = self._bridged - tasks | {wiring.task_id for wiring in wirings if wiring.bridged}
-        self._lan_routed = self._lan_routed - tasks | {wiring.task_id for wiring in wirings if self._router(wiring)}
-        self._table.set_bridged(self._addresses[task_id] for task_id in self._bridged if task_id in self._addresses)
-        self._table.set_lan_routed(
-            self._addresses[task_id] for task_id in self._lan_routed if task_id in self._addresses
-        )
+    def _update_task_sets(self, wiring: TaskNetworkConfig) -> None:
+        """Put a task into the sets of the host table's rules that apply to it."""
+        link = interface(names.host_end(self._config.key, wiring.task_id))
+        own = [self._addresses[wiring.task_id].packed] if wiring.task_id in self._addresses else []
+        keys = {
+            host_rules.INTERNAL_ONLY_SET: [link] if wiring.enclosed else [],
+            host_rules.LOCAL_ADDRESSES_SET: [IPv4Address(local.address).packed for local in wiring.local_links],
+            host_rules.BRIDGED: own if wiring.bridged else [],
+            host_rules.LAN_ROUTED_SET: own if self._router(wiring) else [],
+        }
+        self._table.set_task(wiring.task_id, keys)
 
     def _ensure_network(self, link: NetworkLink) -> None:
         """Create a link's network on this node. LANs need no setup.
@@ -333,10 +339,8 @@ class HostNetwork:
         self.unpublish([task_id])
         self.links.lan.leave(task_id)
         self.links.remove_namespace(task_id)
-        self._table.set_internal_only(names.host_end(self._config.key, task_id), enclosed=False)
-        self._update_task_sets(TaskNetworkConfig(task_id=task_id))
+        self._table.set_task(task_id, {})
         self._addresses.pop(task_id, None)
-        self._set_local_addresses({task_id: ()})
         self.remove_networks(unused)
 
     def apply_changes(
@@ -390,40 +394,31 @@ class HostNetwork:
                 # Either the network's last task has just left this node, or it is a macvlan network, which uses ARP.
                 del self._neighbours[network_id]
 
-    def publish(
-        self,
-        address: IPv4Address,
-        host_ports: Iterable[HostPort],
-        bindings: Iterable[PortBinding] = (),
-        *,
-        private: Collection[tuple[int, Transport]] = (),
-    ) -> frozenset[HostPortForward]:
-        """Set all host ports that are forwarded (DNAT) to a task's address, and return them.
+    def publish(self, address: IPv4Address, ports: TaskPorts) -> frozenset[HostPortForward]:
+        """Set all host ports that are forwarded (DNAT) to a task's address, and return them."""
+        wanted = self._forwards(address, ports)
+        self._replace_publications(wanted, {p for p in self._table.publications if p.target == address})
+        return wanted
 
-        Args:
-            bindings: the host address of each port. If empty, use the port's own address or the node's data address.
-            private: target ports that only cluster nodes may reach.
-        """
-        wanted = frozenset(
+    def _forwards(self, address: IPv4Address, ports: TaskPorts) -> frozenset[HostPortForward]:
+        return frozenset(
             HostPortForward(
                 TRANSPORTS[port.transport],
                 IPv4Address(binding.address or 0) if binding is not None else self._address_of(port),
                 port.port,
                 address,
                 port.target,
-                private=(port.target, port.transport) in private,
+                private=(port.target, port.transport) in ports.private,
             )
-            for port, binding in zip(host_ports, [*bindings] or itertools.repeat(None), strict=False)
+            for port, binding in zip(ports.ports, ports.bindings or itertools.repeat(None), strict=False)
         )
-        self._replace_publications(wanted, {p for p in self._table.publications if p.target == address})
-        return wanted
 
     def unpublish(self, task_ids: Iterable[str]) -> None:
         """Unpublish the tasks' host ports. Established connections continue. Unknown tasks are ignored."""
         for task_id in task_ids:
             address = self._addresses.get(task_id)
             if address is not None:
-                self.publish(address, ())
+                self.publish(address, TaskPorts())
 
     @property
     def kernel_ports(self) -> PublishedPortDnatRules:

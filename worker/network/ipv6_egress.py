@@ -10,18 +10,17 @@ from typing import TYPE_CHECKING
 
 import structlog
 
-from swarmpy.errors import Code, SwarmError
-from swarmpy.util.suppress import suppress_code
+from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.batch import IPV6
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.machine.netfilter.table import TableSync, delete_table
-from swarmpy.worker.network.link import ipv6, names
+from swarmpy.worker.network.link import ipv6, names, routing
 from swarmpy.worker.network.link.paths import NodeNetworkConfig
 from swarmpy.worker.network.link.veth import VethPair
 from swarmpy.worker.network.nft.forwarding import ForwardChainRules
 from swarmpy.worker.network.nft.host_table import PREFIX
-from swarmpy.worker.network.nft.ipv6_rules import SETS, Ipv6Layout, build_table, set_keys
+from swarmpy.worker.network.nft.ipv6_rules import Ipv6Layout, build_table
 from swarmpy.worker.network.nft.legacy_iptables import IPV6_IN_USE, IPV6_PROGRAMS, LegacyIptables
 from swarmpy.worker.network.snapshot import PrivatePort
 
@@ -62,11 +61,15 @@ class Ipv6Egress:
         self._sock, self._config, self._tunnel_ports = sock, config, tunnel_ports
         self._table, self._prefix = PREFIX + config.key, names.prefix(config.key)
         self._firewalls = _firewall_rules(sock, config.key)
-        self._ports: Collection[PrivatePort] | None = None
+        self._ports: Collection[PrivatePort] = ()
         self._kernel = TableSync()
         self._is_needed = dump.table(sock, self._table, IPV6) is not None or ipv6.is_forwarding_for_tasks()
         self._is_ready = False
         self.problems: tuple[str, ...] = ()
+
+    def reattach(self, wirings: Collection[TaskNetworkConfig]) -> None:
+        """Make `sync` set up IPv6 if a previous worker's tasks use it, even if the table has been flushed."""
+        self._is_needed |= any(wiring.has_ipv6 for wiring in wirings) and ipv6.is_available()
 
     def update_task(self, wiring: TaskNetworkConfig, veth: VethPair) -> None:
         """Turn IPv6 on or off on a task's egress link."""
@@ -119,15 +122,8 @@ class Ipv6Egress:
         self._firewalls.remove()
 
     def _ensure_table(self, *, verify: bool = False) -> None:
-        """Create, repair or update the IPv6 nftables table. Leave its port sets alone while the ports are unknown."""
-        layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces())
-        if self._ports is None:
-            keys = {nft_set.name: self._keys(nft_set.name) for nft_set in SETS}
-        else:
-            keys = set_keys(self._ports, str(self._config.data_address))
-        self._kernel.sync(self._sock, build_table(self._table, layout, keys), verify=verify)
-
-    def _keys(self, name: str) -> frozenset[bytes]:
-        with suppress_code(Code.NOT_FOUND):
-            return frozenset(element.key for element in dump.elements(self._sock, self._table, name, IPV6))
-        return frozenset()
+        """Create, repair or update the IPv6 nftables table."""
+        lookalikes = routing.lookalikes(self._config.key)
+        layout = Ipv6Layout(self._prefix, self._tunnel_ports, ipv6.is_router(), ipv6.routing_interfaces(), lookalikes)
+        table = build_table(self._table, layout, self._ports, str(self._config.data_address))
+        self._kernel.sync(self._sock, table, verify=verify)

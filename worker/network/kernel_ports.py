@@ -71,7 +71,7 @@ class PublishedPortDnatRules:
         self._config = config
         self._host = host
         self._conntrack = conntrack
-        self._table = IngressNftTable(sock, config.key, config.data_address)
+        self._table = IngressNftTable(sock, config.key, config.data_address, host.admission)
         self._requested: Mapping[PortAddress, tuple[PortAddress, ...]] = {}
         self._firewall = _HostFirewall()
         self._logged_conflict = ""

@@ -84,6 +84,10 @@ class NetworkThread:
                 self._problem = error.message
                 await self._clock.sleep(_RETRY_DELAY_S)
 
+    def request_repair(self) -> None:
+        """Request a check of the host's network state, without waiting."""
+        self._repair_needed.set()
+
     def reopen(self) -> None:
         """Close and reopen the `HostNetwork` immediately, because its configuration has changed."""
         self._must_reopen = True

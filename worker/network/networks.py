@@ -26,7 +26,7 @@ from swarmpy.daemon.publish_drivers import FORWARDED_PORTS_FILE
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.linux.interface_addresses import lasting_addresses
 from swarmpy.model.networking import network
-from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, PublishMode
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort
 from swarmpy.util.addresses import VXLAN_PORT
 from swarmpy.util.clock import Clock
 from swarmpy.worker.assignments import Assignment
@@ -53,12 +53,13 @@ from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.peers.overlay import OverlayProber
 from swarmpy.worker.network.pending_connects import PendingConnectSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
-from swarmpy.worker.network.records import DnatRouteRecord, TaskNetworkConfigStore
+from swarmpy.worker.network.records import DnatRouteRecord, StoredNetwork, TaskNetworkConfigStore
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
 from swarmpy.worker.network.view import NetworkView
 from swarmpy.worker.network.wiring import (
     TaskNetworkConfig,
     no_macvlan_parent,
+    plan_ports,
     plan_rewiring,
     plan_wiring,
     public_node_ports,
@@ -67,6 +68,7 @@ from swarmpy.worker.network.wiring import (
 )
 
 if TYPE_CHECKING:
+    from swarmpy.worker.machine.netfilter.table import NftTable
     from swarmpy.worker.network.connection_reset import KernelConnections
     from swarmpy.worker.network.host_network import HostNetwork
 
@@ -89,6 +91,20 @@ class NodeNetworks:
     """The networks of one node. Methods are idempotent, and wait until `run` has opened the network thread.
 
     While the node is in a cluster, feed the endpoint updates to `kernel_sync`.
+
+    Args:
+        resolv_conf: the host's resolv.conf, re-read for each task.
+        dnat_addresses: the default addresses of published ports, if the kernel should load-balance them.
+            `publishing` must then be fed the endpoint updates too.
+        respects_firewalls: leave ports to the userspace load balancer if a host firewall guards them.
+        peers: returns the addresses of managers and of this node, which the task subnet must avoid.
+        gateways: returns the gateway address and subnet of each node-local network.
+        parent_of: returns the macvlan parent interface set by a named node-local network configuration, or "".
+        mesh: the node's saved mesh settings, which reattached tasks need before `set_mesh` is called.
+        saved_endpoints: reads the endpoints that the data plane has saved.
+        saved_ports: the tasks that a previous worker left, with their host ports.
+        enforce_guard: installs the rules that restrict published ports, and returns whether they are in force.
+        admission: returns the guard's rules for the tables that forward ports. Call `request_repair` on a change.
     """
 
     def __init__(
@@ -106,31 +122,20 @@ class NodeNetworks:
         parent_of: Callable[[str], str] = no_macvlan_parent,
         mesh: MeshLayout | None = None,
         saved_endpoints: Callable[[], EndpointsUpdate] | None = None,
+        saved_ports: Iterable[tuple[Assignment, tuple[HostPort, ...]]] = (),
         enforce_guard: Callable[[], Awaitable[bool]] | None = None,
+        admission: Callable[[], NftTable | None] = lambda: None,
     ) -> None:
-        """Create the node's network manager.
-
-        Args:
-            resolv_conf: the host's resolv.conf, re-read for each task.
-            dnat_addresses: the default addresses of published ports, if the kernel should load-balance them.
-                `publishing` must then be fed the endpoint updates too.
-            respects_firewalls: leave ports to the userspace load balancer if a host firewall guards them.
-            peers: returns the addresses of managers and of this node, which the task subnet must avoid.
-            gateways: returns the gateway address and subnet of each node-local network.
-            parent_of: returns the macvlan parent interface set by a named node-local network configuration, or "".
-            mesh: the node's saved mesh settings, which reattached tasks need before `set_mesh` is called.
-            saved_endpoints: reads the endpoints that the node had before a reboot.
-            enforce_guard: installs the rules that restrict published ports, and returns whether they are in force.
-        """
         self._config = config
         self._clock, self._rng = clock, rng
         self._names = names
         self._gateways, self._parent_of = gateways, parent_of
         self._resolv_conf = resolv_conf
         self._peers = peers
-        self._saved_endpoints, self._enforce_guard = saved_endpoints, enforce_guard
+        self._saved_endpoints, self._enforce_guard, self._admission = saved_endpoints, enforce_guard, admission
         self._networks_mesh = mesh
         self._records = TaskNetworkConfigStore(config.wiring)
+        self._ports = {task.id: plan_ports(task, ports) for task, ports in (saved_ports if self._records.rows else ())}
         self._leaving: set[str] = set()
         self._rewiring: set[str] = set()
         self._withdrawn: set[str] = set()
@@ -147,7 +152,9 @@ class NodeNetworks:
             clock,
         )
         self._problems_checked = asyncio.Event()
-        self._guards = MeshGuardSync(config.key, mesh, lambda: self.kernel_sync.view, self._problems_checked.set, clock)
+        self._guards = MeshGuardSync(
+            config.key, mesh, lambda: self.kernel_sync.view, self._saved_view, self._problems_checked.set, clock
+        )
         self.keys = NetworkKeySync(self._thread, clock)
         self._respects_firewalls = respects_firewalls
         self.publishing = self._make_publisher(dnat_addresses) if dnat_addresses else None
@@ -201,7 +208,7 @@ class NodeNetworks:
             self._thread.request_open()
         self._names.replace(row for row in map(self._dns_registration, self._records.rows.values()) if row is not None)
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._thread.run(self._opened))
+            group.create_task(self._run_thread())
             group.create_task(self._repair_links())
             group.create_task(self._follow_ipv6_choices())
             group.create_task(self.kernel_sync.run(self))
@@ -212,6 +219,15 @@ class NodeNetworks:
             group.create_task(self._pending_connects.run())
             if self.publishing is not None:
                 group.create_task(self.publishing.run(self))
+
+    async def _run_thread(self) -> None:
+        if self._enforce_guard is not None:
+            await self._enforce_guard()  # no port is forwarded before its restrictions are known
+        await self._thread.run(self._opened)
+
+    def request_repair(self) -> None:
+        """Bring the host's tables up to date soon."""
+        self._thread.request_repair()
 
     def _on_view_changed(self) -> None:
         self._ipv6_check_needed.set()
@@ -328,12 +344,9 @@ class NodeNetworks:
         veth = await self._thread.submit(lambda machine: machine.attach(wiring, snapshot))
         if veth is None:
             return Attachment(str(self._config.namespace(assignment.id)), "")
-        address = veth.address.ip
-        # Host-mode ports are public. Ingress-mode ones are only for the load balancers of cluster nodes.
-        private = {(p.target, p.transport) for p in assignment.version.ports if p.mode is PublishMode.INGRESS}
-        published = await self._thread.submit(
-            lambda machine: machine.publish(address, host_ports, assignment.bindings, private=private)
-        )
+        address, forwarded = veth.address.ip, plan_ports(assignment, host_ports)
+        published = await self._thread.submit(lambda machine: machine.publish(address, forwarded))
+        self._ports[assignment.id] = forwarded
         if ports := public_node_ports(published):
             wiring = msgspec.structs.replace(wiring, ports=ports)
             self._records.save(wiring)
@@ -408,6 +421,7 @@ class NodeNetworks:
             unused = self._unused_after(task_id)
             await self._thread.submit(lambda machine: machine.detach(task_id, unused))
         self._records.delete(task_id)
+        self._ports.pop(task_id, None)
         self._leaving.discard(task_id)
         self._withdrawn.discard(task_id)
 
@@ -529,18 +543,24 @@ class NodeNetworks:
             self._config.wiring.mkdir(parents=True, exist_ok=True)
         pools = read_node_file(self._config.state_dir).address_pools
         self._networks_mesh = mesh = self._guards.layout
-        machine = HostNetwork(self._config, self._clock, self._rng, self._subnet_constraints(pools), mesh)
+        ports = {task_id: ports for task_id, ports in self._ports.copy().items() if task_id not in self._withdrawn}
+        saved, wirings = self._saved_view(), tuple(self._records.rows.values())
+        stored = StoredNetwork(wirings, ports, frozenset(self._gateways()), saved.nodes, saved.private_ports)
+        constraints = self._subnet_constraints(pools)
+        machine = HostNetwork(self._config, self._clock, self._rng, constraints, mesh, stored, self._admission)
         machine.kernel_ports.respects_firewalls = self._respects_firewalls
-        if self._saved_endpoints is not None and not machine.knows_nodes:  # after a reboot, no manager may be reachable
-            saved = NetworkView(str(self._config.data_address))
-            saved.apply(self._saved_endpoints())
-            machine.apply_changes({}, (), saved.nodes, saved.private_ports)
-        machine.set_gateways(frozenset(self._gateways()))
+        machine.set_gateways(stored.gateways)
         machine.ipsec.set_keys(self.keys.ring)
-        machine.reattach([*self._records.rows.values()])
+        machine.reattach(wirings)
         if self.publishing is None:
             machine.kernel_ports.remove()  # a killed worker may have left DNAT rules behind
         return machine
+
+    def _saved_view(self) -> NetworkView:
+        view = NetworkView(str(self._config.data_address))
+        if self._saved_endpoints is not None:
+            view.apply(self._saved_endpoints())
+        return view
 
     def _subnet_constraints(self, pools: tuple[IPv4Network, ...]) -> SubnetConstraints:
         return self.kernel_sync.subnet_constraints(

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import partial
+from ipaddress import IPv4Address, IPv4Interface
 from pathlib import Path
 from types import MappingProxyType
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import structlog
@@ -22,12 +23,29 @@ from swarmpy.errors import SwarmError
 from swarmpy.util.background_writer import BackgroundWriter
 from swarmpy.util.files import make_directory, write_atomic
 from swarmpy.worker.network.port_publisher import DnatRoute
-from swarmpy.worker.network.wiring import TaskNetworkConfig
+from swarmpy.worker.network.snapshot import PrivatePort
+from swarmpy.worker.network.wiring import TaskNetworkConfig, TaskPorts
 
 _SUFFIX: Final = ".msgpack"
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(TaskNetworkConfig)
 _log = structlog.get_logger()
+
+
+class StoredNetwork(NamedTuple):
+    """Everything from which the host's nftables tables are built when the worker starts.
+
+    Attributes:
+        ports: the forwarded ports by task ID, from the journal of tasks.
+        gateways: those of the node-local networks.
+        nodes, private_ports: from the endpoints that the data plane has saved, since no manager may be reachable.
+    """
+
+    wirings: tuple[TaskNetworkConfig, ...] = ()
+    ports: Mapping[str, TaskPorts] = MappingProxyType({})
+    gateways: frozenset[IPv4Interface] = frozenset()
+    nodes: frozenset[IPv4Address] = frozenset()
+    private_ports: frozenset[PrivatePort] = frozenset()
 
 
 class DnatRouteRecord:

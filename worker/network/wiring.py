@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from ipaddress import IPv4Interface, IPv4Network
 from itertools import count
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import msgspec
 
@@ -14,7 +14,9 @@ from swarmpy.docker_json.identifiers import default_task_hostname
 from swarmpy.errors import precondition
 from swarmpy.model.base import Model
 from swarmpy.model.networking import network
+from swarmpy.model.networking.endpoints import HostPort, PublishMode, Transport
 from swarmpy.model.networking.network import NetworkRow
+from swarmpy.model.spec.container import PortBinding
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment
 from swarmpy.util.ids import short_id
 from swarmpy.worker.assignments import Assignment, TaskNetworkAttachment
@@ -108,6 +110,25 @@ class TaskNetworkConfig(Model, frozen=True):
         open_networks = (link.row.id for link in self.links if not link.row.internal)
         choices = [self.ipv6_choices.get(network_id, self.node_lacks_ipv4) for network_id in open_networks]
         return any(choices) if choices else self.node_lacks_ipv4
+
+
+class TaskPorts(NamedTuple):
+    """The host ports that are forwarded (DNAT) to a task.
+
+    Attributes:
+        bindings: the host address of each port. If empty, it is the port's own address or the node's data address.
+        private: the target ports that only cluster nodes may reach.
+    """
+
+    ports: tuple[HostPort, ...] = ()
+    bindings: tuple[PortBinding, ...] = ()
+    private: Collection[tuple[int, Transport]] = ()
+
+
+def plan_ports(assignment: Assignment, host_ports: tuple[HostPort, ...]) -> TaskPorts:
+    # Host-mode ports are public. Ingress-mode ones are only for the load balancers of cluster nodes.
+    private = {(port.target, port.transport) for port in assignment.version.ports if port.mode is PublishMode.INGRESS}
+    return TaskPorts(host_ports, assignment.bindings, private)
 
 
 def with_ipv6_choices(wiring: TaskNetworkConfig, rows: Mapping[str, NetworkRow]) -> TaskNetworkConfig:

@@ -10,6 +10,7 @@ While the disk stalls, changes wait in memory. The operations that rely on a rec
 from __future__ import annotations
 
 import contextlib
+from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
@@ -19,6 +20,7 @@ import structlog
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.base import Model
+from swarmpy.model.networking.endpoints import HostPort
 from swarmpy.model.spec.container import CheckResult
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.task import LocalRestarts, TaskStatus
@@ -86,6 +88,15 @@ class Journal(Protocol):
         Raises:
             SwarmError: RESOURCE_EXHAUSTED if the disk is not writable.
         """
+
+
+def held_ports(journal: Journal, boot_id: str) -> Iterator[tuple[Assignment, tuple[HostPort, ...]]]:
+    """Yield the tasks that may still run, with their ports. A port keeps its address if the node's address changes."""
+    for record in journal.load():
+        if record.boot_id == boot_id and not record.status.state.is_stopped:
+            address, ports = record.data_addr, record.status.host_ports
+            pinned = (msgspec.structs.replace(port, address=port.address or address) for port in ports)
+            yield record.assignment, tuple(pinned)
 
 
 def _strip_credentials(record: TaskRecord) -> TaskRecord:

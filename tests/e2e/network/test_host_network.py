@@ -18,8 +18,9 @@ from swarmpy.worker.dataplane.protocol import LocalNetworkEndpoint
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link.forwarding import Neighbour
 from swarmpy.worker.network.link.pool import SubnetConstraints
+from swarmpy.worker.network.records import StoredNetwork
 from swarmpy.worker.network.snapshot import NetworkSnapshot
-from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
+from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig, TaskPorts
 from tests.support.link_hosts import Host, Hosts, can_reach, connect, listening
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("netns")]
@@ -44,18 +45,24 @@ def on_host(host: Host, *command: str) -> str:
 @pytest.mark.needs("nft")
 def test_nftables_rules_are_restored_after_flush(host: Host) -> None:
     machine = host.run(lambda: HostNetwork(host.place, SystemClock(), random.Random(1), SubnetConstraints()))
+    wirings = (TaskNetworkConfig(task_id="open", way_out="eth0", bridged=True), at_home("inner")[0])
+    gateways, ports = frozenset({IPv4Interface(f"{GATEWAYS['inner']}/24")}), {}
     with machine:
-        for task_id, enclosed in (("open", False), ("inner", True)):
-            wiring = TaskNetworkConfig(task_id=task_id, way_out="eth0", enclosed=enclosed)
+        host.run(partial(machine.set_gateways, gateways))
+        for number, wiring in enumerate(wirings):
             joint = host.run(partial(machine.attach, wiring, NetworkSnapshot({}, (), NODES)))
             assert joint is not None
-            ports = (HostPort(target=80, port=20000 + enclosed),)
-            machine.publish(joint.address.ip, ports, private={(80, Transport.TCP)})
+            ports[wiring.task_id] = TaskPorts((HostPort(80, 20000 + number),), private={(80, Transport.TCP)})
+            machine.publish(joint.address.ip, ports[wiring.task_id])
         before = on_host(host, "nft", "list", "ruleset")
         on_host(host, "nft", "flush", "ruleset")
         host.run(machine.sync)
         assert on_host(host, "nft", "list", "ruleset") == before
         assert can_reach(host.namespace, host.place.namespace("open"), machine.links.gateway().address.ip + 1)
+    on_host(host, "nft", "flush", "ruleset")
+    stored = StoredNetwork(wirings, ports, gateways, NODES)
+    with host.run(lambda: HostNetwork(host.place, SystemClock(), random.Random(1), SubnetConstraints(), None, stored)):
+        assert on_host(host, "nft", "list", "ruleset") == before, "the next worker needs only its records"
 
 
 @pytest.mark.needs("nft", "sysctl")
@@ -85,14 +92,17 @@ def test_host_is_the_gateway_but_does_not_route_between_networks(host: Host) -> 
     addresses = {name: at_home(name)[1] for name in GATEWAYS}
     there = {name: host.place.namespace(name) for name in GATEWAYS}
 
-    def open_machine() -> HostNetwork:
-        return HostNetwork(host.place, SystemClock(), random.Random(1), SubnetConstraints())
+    def open_machine(*wirings: TaskNetworkConfig) -> HostNetwork:
+        stored = StoredNetwork(wirings)
+        return HostNetwork(host.place, SystemClock(), random.Random(1), SubnetConstraints(), None, stored)
 
     with host.run(open_machine) as machine:
         host.run(partial(machine.set_gateways, gateways))
         for name in GATEWAYS:
             host.run(partial(machine.attach, at_home(name)[0], None))
-    with host.run(open_machine) as machine:  # as the next worker does
+    with host.run(
+        partial(open_machine, *(at_home(name)[0] for name in GATEWAYS))
+    ) as machine:  # as the next worker does
         host.run(partial(machine.set_gateways, gateways))
         host.run(partial(machine.reattach, [at_home(name)[0] for name in GATEWAYS]))
         for name, gateway in GATEWAYS.items():
@@ -117,7 +127,7 @@ def test_published_port_is_unreachable_from_internal_networks(host: Host) -> Non
             joint = host.run(partial(machine.attach, at_home(name)[0], None))
             if name == "front":
                 assert joint is not None
-                machine.publish(joint.address.ip, (HostPort(target=80, port=8080, address="0.0.0.0"),))
+                machine.publish(joint.address.ip, TaskPorts((HostPort(target=80, port=8080, address="0.0.0.0"),)))
         with listening(host.place.namespace("front"), "0.0.0.0"):
             for name in ("front", "back"):
                 connect(host.place.namespace(name), GATEWAYS[name], 8080).close()

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.endpoints import EndpointsUpdate, HostPort, TaskHostPorts, Transport
 from swarmpy.util.clock import SystemClock
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.netfilter.table import TableSync
@@ -49,7 +49,7 @@ class MeshLab(HostLab):
         self.outside.ip(f"route add {OWN} via {HOST}")
 
     def guard(self, layout: MeshLayout = LAYOUT, ports: GuardedPorts | None = None) -> tuple[str, ...]:
-        return self.host.call(lambda: install_guards(self.mesh_table, KEY, layout, ports))
+        return self.host.call(lambda: install_guards(self.mesh_table, KEY, layout, ports or GuardedPorts()))
 
     def publish(self, port: IngressPort, address: str = PEER) -> None:
         """Forward a port of the host to the same port on another machine."""
@@ -96,7 +96,6 @@ def test_mesh_address_and_task_ports_are_served_only_to_the_mesh(lab: MeshLab) -
     with tcp_server(lab.host, "0.0.0.0", 20000), tcp_server(lab.host, "0.0.0.0", 27017):
         assert lab.outside.can_reach(OWN, 27017)
         lab.guard(ports=GuardedPorts(private=frozenset({(Transport.TCP, 20000)})))
-        lab.guard()  # a restarted worker does not know the ports yet
         assert not lab.outside.can_reach(OWN, 27017)
         assert not lab.outside.can_reach(HOST, 20000)
         assert lab.outside.can_reach(HOST, 27017)
@@ -181,9 +180,20 @@ def test_other_input_firewall_is_reported_until_it_has_the_rule(lab: MeshLab) ->
 def test_a_worker_that_started_after_leaving_removes_the_guards(lab: MeshLab) -> None:
     before = lab.host.ruleset(), lab.host.run("ip", "route")
     lab.guard()
-    guards = MeshGuardSync(KEY, None, lambda: NetworkView(HOST), lambda: None, SystemClock())
+    guards = MeshGuardSync(KEY, None, lambda: NetworkView(HOST), lambda: NetworkView(HOST), lambda: None, SystemClock())
     lab.host.call(lambda: asyncio.run(guards.set_layout(None)))  # new threads inherit the namespace
     assert (lab.host.ruleset(), lab.host.run("ip", "route")) == before
+
+
+def test_a_restarted_worker_guards_the_ports_of_the_saved_endpoints(lab: MeshLab) -> None:
+    saved = NetworkView(OWN)
+    ports = TaskHostPorts("task", "node", OWN, (HostPort(80, 20000),))
+    saved.apply(EndpointsUpdate(1, complete=True, host_ports=(ports,)))
+    guards = MeshGuardSync(KEY, LAYOUT, lambda: NetworkView(OWN), lambda: saved, lambda: None, SystemClock())
+    lab.host.call(lambda: asyncio.run(guards.set_layout(LAYOUT)))
+    with tcp_server(lab.host, "0.0.0.0", 20000):
+        assert not lab.outside.can_reach(HOST, 20000)
+        assert lab.peer.can_reach(OWN, 20000)
 
 
 def test_removal_forgets_flows_that_were_forwarded_into_the_mesh(lab: MeshLab) -> None:

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import socket
 import sys
+from dataclasses import replace
 from functools import partial
 
 import pytest
 
 from scripts.cluster import Cluster, until
 from scripts.cluster.internet import Internet, Site
+from scripts.cluster.node import NodeLocation
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.endpoints import Transport
@@ -19,9 +21,10 @@ from swarmpy.worker.dataplane.store import load_endpoints
 from swarmpy.worker.firewall.guard_plan import GuardPlan, PortGroup
 from swarmpy.worker.firewall.guard_table import GuardTable
 from swarmpy.worker.machine.namespace import open_in
+from swarmpy.worker.network.link import routing
 from tests.e2e.test_ipv6_clients import seen_address
 from tests.support.netlab import Namespace, tcp_probe, tcp_server
-from tests.support.nft_host import HOST, HostLab
+from tests.support.nft_host import HOST, KEY, LINKS, OUTSIDE, HostLab
 
 pytestmark = [pytest.mark.e2e, pytest.mark.needs("nftables", "ipv6")]
 
@@ -59,6 +62,20 @@ async def is_dropped(location, address, port):
             return False
 
     return await asyncio.to_thread(connect)
+
+
+async def is_served(location, address, port):
+    def request():
+        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        with open_in(location.netns, lambda: socket.socket(family)) as sock:
+            sock.settimeout(0.5)
+            try:
+                sock.connect((address, port))
+                return bool(sock.recv(100))
+            except OSError:
+                return False
+
+    return await asyncio.to_thread(request)
 
 
 async def create(cluster, name, *flags, is_plain=False):
@@ -100,7 +117,8 @@ async def test_public_clients_reach_only_what_is_meant_for_them():
         for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM):
             assert await seen_address(stranger, manager.address, 81, kind) == MASKED
         assert await seen_address(office, manager.address, 82) == MASKED
-        assert await seen_address(stranger, manager.address, 83)
+        assert await seen_address(stranger, manager.address, 83) == MASKED
+        assert await seen_address(stranger, "2001:db8::2", 83) == MASKED
         for port in (5432, 6379, process_port):
             assert await seen_address(manager.location, worker.address, port)
         closed = [(worker.address, port) for port in (82, 5432, 6379, process_port, container_port)]
@@ -124,12 +142,13 @@ async def test_public_clients_reach_only_what_is_meant_for_them():
             worker.freeze("worker")
             await asyncio.to_thread(Namespace(worker.location.netns).run, "nft", "flush", "ruleset")
             await asyncio.to_thread(worker.kill, "worker")
-            for rule in ("@private drop", "!= @nodes drop"):
+            for rule in ("@process_ports drop", "!= @nodes drop"):
                 await until(partial(ruleset_has, worker, rule), what=f"the rule `{rule}` is back")
             assert all(
                 await asyncio.gather(*(is_dropped(stranger, worker.address, port) for port in (5432, process_port)))
             )
-            assert await seen_address(manager.location, worker.address, process_port)
+            for port in (process_port, container_port, 6379):
+                assert await seen_address(manager.location, worker.address, port)
         finally:
             manager.thaw()
 
@@ -154,6 +173,61 @@ async def test_private_clients_keep_their_access_and_the_load_balancer_masks_pub
 
         await cluster.workers[0].cli("swarm", "leave")
         assert not await ruleset_has(cluster.workers[0], "swarmpy_guard")
+
+
+async def test_a_forwarded_port_stays_closed_without_the_guards_table():
+    internet = Internet({})
+    async with Cluster(workers=1, spec=ClusterSpec(heartbeat_period_s=20.0), network=internet) as cluster:
+        (worker,), office, stranger = cluster.workers, internet.locate(OFFICE), internet.locate(STRANGER)
+        await cluster.manager.cli("network", "create", "--driver", "overlay", "net")
+        ports = (
+            f"82:8000,allow={office.address}",
+            f"6379:6379,mode=host,allow={office.address}",
+            "84:5432,allow=10.1.0.0/16",
+        )
+        await create(cluster, "db", "--network=net", *(f"--publish={port}" for port in ports))
+        await until(partial(ruleset_has, worker, "port-0.0.0.0-82-tcp"), what="the kernel forwards the port")
+        targets = [(address, port) for address in (worker.address, "2001:db8::2") for port in (82, 6379)]
+        for port in (82, 6379):
+            assert await seen_address(office, worker.address, port)
+        (task,) = (path for path in (worker.state_dir / "run" / "netns").iterdir() if path.name != "fabric")
+
+        for harm in ("flush ruleset inet", "flush ruleset"):
+            worker.freeze("worker")
+            try:
+                await asyncio.to_thread(Namespace(worker.location.netns).run, "nft", harm)
+                served = await asyncio.gather(*(is_served(stranger, *target) for target in targets))
+                assert served == [False] * len(targets), harm
+                if harm.endswith("inet"):
+                    assert await seen_address(office, worker.address, 6379)
+            finally:
+                worker.thaw()
+            await until(partial(ruleset_has, worker, "swarmpy_guard"), what="the guard is back")
+            assert await seen_address(office, worker.address, 6379)
+        assert await seen_address(NodeLocation("", task), worker.address, 84), "a task passes every list"
+
+
+def test_a_device_that_only_has_a_name_like_ours_is_not_trusted(tmp_path):
+    plan = GuardPlan(restricted=(PortGroup("", (), frozenset({(Transport.TCP, 6379)})),))
+    with HostLab(tmp_path) as lab, tcp_server(lab.host, "0.0.0.0", 6379):
+        spine = lab.namespace("spine")
+        lab.wire(lab.host, "spine0", spine, "eth0")
+        lab.host.ip("address add 10.8.0.1/24 dev spine0")
+        spine.ip("address add 10.8.0.2/24 dev eth0")
+        assert spine.can_reach("10.8.0.1", 6379)
+        GuardTable(KEY).sync(lab.socket, plan)
+        assert not spine.can_reach("10.8.0.1", 6379)
+        assert lab.tasks[0].can_reach(HOST, 6379)
+
+        spine.ip("route add default via 10.8.0.1")
+        lab.outside.ip(f"route add 10.8.0.0/24 via {HOST}")
+        lab.table.links = replace(LINKS, is_router=False, lookalikes=lab.host.call(lambda: routing.lookalikes(KEY)))
+        with tcp_server(lab.outside, OUTSIDE, 80), tcp_server(spine, "10.8.0.2", 80):
+            assert spine.can_reach(OUTSIDE, 80)
+            lab.table.ensure()
+            assert not spine.can_reach(OUTSIDE, 80)
+            assert not lab.outside.can_reach("10.8.0.2", 80)
+            assert lab.tasks[0].can_reach("10.8.0.2", 80)
 
 
 def test_a_kernel_without_routing_lookups_for_inet_tables_closes_the_port_too(tmp_path):

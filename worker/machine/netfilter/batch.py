@@ -42,7 +42,6 @@ BATCH_BEGIN: Final = 0x10
 BATCH_END: Final = 0x11
 ELEMENTS_BYTES: Final = 60_000  # per message; below the size limit of an attribute
 COMMENT: Final = 0  # the user data type that nft and iptables use for comments
-INTERVAL_END: Final = 1
 KEY_BYTE_ORDER: Final = 0  # user data type for sets; only nft reads it
 HOST_BYTE_ORDER: Final = 1
 
@@ -100,8 +99,12 @@ class NftSetField(enum.Enum):
         return self.value[1]
 
 
+PORT_KEY: Final = (NftSetField.PROTOCOL, NftSetField.PORT)
+DESTINATION_KEY: Final = (NftSetField.ADDRESS, *PORT_KEY)
+ENDPOINT: Final = (NftSetField.ADDRESS, NftSetField.PORT)
+
+
 class NftSetFlag(enum.IntFlag):
-    INTERVAL = 0x4
     MAP = 0x8
     TIMEOUT = 0x10
 
@@ -131,17 +134,15 @@ class NftSet:
     key: tuple[NftSetField, ...]
     value: tuple[NftSetField, ...] = ()
     verdict: bool = False
-    interval: bool = False
     lasting_ms: int = 0
 
 
 @dataclass(frozen=True)
 class NftSetElement:
-    """A set element, with a `value` in a map. `interval_end` closes the interval that the previous element opened."""
+    """A set element, with a `value` in a map."""
 
     key: bytes
     value: bytes | NftVerdict | None = None
-    interval_end: bool = False
 
     def encode(self) -> bytes:
         parts = [data(1, self.key)]
@@ -149,8 +150,6 @@ class NftSetElement:
             parts.append(nested(2, self.value.data()))
         elif self.value is not None:
             parts.append(data(2, self.value))
-        if self.interval_end:
-            parts.append(u32(3, INTERVAL_END))
         return nested(1, *parts)
 
 
@@ -223,8 +222,6 @@ class NftBatch:
 
     def add_set(self, table: str, nft_set: NftSet) -> None:
         flags = NftSetFlag(0)
-        if nft_set.interval:
-            flags |= NftSetFlag.INTERVAL
         if nft_set.lasting_ms:
             flags |= NftSetFlag.TIMEOUT
         parts = [text(1, table), text(2, nft_set.name)]

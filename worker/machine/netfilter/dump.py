@@ -15,7 +15,7 @@ from swarmpy.worker.machine.netfilter.attributes import (
     string,
     text,
 )
-from swarmpy.worker.machine.netfilter.batch import COMMENT, INTERVAL_END, IPV4, SUBSYSTEM, MessageType, NftSetElement
+from swarmpy.worker.machine.netfilter.batch import COMMENT, IPV4, SUBSYSTEM, MessageType, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import NftVerdict, NftVerdictCode
 from swarmpy.worker.machine.netfilter.sock import Netfilter
 
@@ -140,7 +140,7 @@ def decode_element(raw: bytes) -> NftSetElement:
     key = parse(row.get(1, b"")).get(1)
     if key is None:
         raise SwarmError(Code.CORRUPT, "an nftables set element has no key; please report this as a bug")
-    return NftSetElement(key, _value(parse(row.get(2, b""))), bool(number(row.get(3, b"")) & INTERVAL_END))
+    return NftSetElement(key, _value(parse(row.get(2, b""))))
 
 
 def _value(data: Attributes) -> bytes | NftVerdict | None:

@@ -70,7 +70,6 @@ class NftVerdictCode(enum.IntEnum):
 
     DROP = 0
     ACCEPT = 1
-    CONTINUE = -1
     JUMP = -3
     GOTO = -4
     RETURN = -5
@@ -267,11 +266,10 @@ class DestinationNat:
 
     address_register: int | None = FIRST_REGISTER
     port_register: int | None = None
-    flags: int = 0
     name: ClassVar[str] = "nat"
 
     def attributes(self) -> bytes:
-        given = ((3, self.address_register), (5, self.port_register), (7, self.flags or None))
+        given = ((3, self.address_register), (5, self.port_register))
         return u32(1, 1) + u32(2, 2) + b"".join(u32(kind, value) for kind, value in given if value is not None)
 
 
@@ -292,26 +290,22 @@ class SourceNat:
 class Masquerade:
     """SNAT to the address of the output interface."""
 
-    flags: int = 0
     name: ClassVar[str] = "masq"
 
     def attributes(self) -> bytes:
-        return u32(1, self.flags) if self.flags else b""
+        return b""
 
 
 @dataclass(frozen=True)
 class NumberGenerator:
-    """Loads `offset` plus a sequential or random number below `modulus` into a register."""
+    """Loads a sequential number below `modulus` into a register."""
 
     modulus: int
-    random: bool = False
-    offset: int = 0
     register: int = FIRST_REGISTER
     name: ClassVar[str] = "numgen"
 
     def attributes(self) -> bytes:
-        parts = u32(1, self.register) + u32(2, self.modulus) + u32(3, int(self.random))
-        return parts + (u32(4, self.offset) if self.offset else b"")
+        return u32(1, self.register) + u32(2, self.modulus) + u32(3, 0)
 
 
 @dataclass(frozen=True)

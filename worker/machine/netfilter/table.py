@@ -48,6 +48,7 @@ class NftTable:
 
     Attributes:
         timeouts: conntrack timeout policies by name, each a protocol and the seconds by state. They never change.
+        owned: only the socket that has created the table may change it, and it is deleted when that closes.
     """
 
     name: str
@@ -56,6 +57,7 @@ class NftTable:
     family: int = IPV4
     comment: str = ""
     timeouts: Mapping[str, tuple[int, Mapping[int, int]]] = field(default_factory=dict)
+    owned: bool = False
 
 
 class TableSync:
@@ -93,19 +95,28 @@ class TableSync:
         if generation == self._verified_generation:
             return True
         # A reload of a saved ruleset brings back an old copy of the table, but under a new handle.
-        if _handle(sock, table) == self._handle and has_rules(sock, table) and _has_elements(sock, table):
+        if _handle(sock, table) == self._handle and _has_rules(sock, table) and _has_elements(sock, table):
             self._verified_generation = generation
         return generation == self._verified_generation
 
 
 def replace_table(sock: Netfilter, table: NftTable) -> None:
     """Create a table, in place of any table with its name."""
-    batch = _deletion(table.name, table.family)
-    batch.add_table(table.name, table.comment)
+    batch = _deletion(table)
+    batch.add_table(table.name, table.comment, owned=table.owned)
     for name, (protocol, seconds) in table.timeouts.items():
         batch.add_timeouts(table.name, name, protocol, seconds)
     _add_changes(batch, NftTable(table.name), table)
     sock.commit(batch)
+
+
+def ensure_table(sock: Netfilter, table: NftTable) -> None:
+    """Replace a table unless the kernel has one with its comment, which must identify its contents.
+
+    This is for the tables in tasks' namespaces, since a restarted worker would take long to replace them all.
+    """
+    if not _has_rules(sock, table):
+        replace_table(sock, table)
 
 
 def update_table(sock: Netfilter, before: NftTable, after: NftTable) -> bool:
@@ -127,10 +138,10 @@ def update_table(sock: Netfilter, before: NftTable, after: NftTable) -> bool:
 
 def delete_table(sock: Netfilter, name: str, family: int = IPV4) -> None:
     """Delete a table, if it exists."""
-    sock.commit(_deletion(name, family))
+    sock.commit(_deletion(NftTable(name, family=family)))
 
 
-def has_rules(sock: Netfilter, table: NftTable) -> bool:
+def _has_rules(sock: Netfilter, table: NftTable) -> bool:
     """Return whether the kernel's table has the comment of `table`, and as many rules."""
     info, rules = dump.table(sock, table.name, table.family), sum(len(chain.rules) for chain in table.chains.values())
     return (
@@ -154,10 +165,10 @@ def _handle(sock: Netfilter, table: NftTable) -> int | None:
     return None if info is None else info.handle
 
 
-def _deletion(name: str, family: int) -> NftBatch:
-    batch = NftBatch(family=family)
-    batch.add_table(name)  # so that the delete cannot fail
-    batch.delete_table(name)
+def _deletion(table: NftTable) -> NftBatch:
+    batch = NftBatch(family=table.family)
+    batch.add_table(table.name, owned=table.owned)  # so that the delete cannot fail
+    batch.delete_table(table.name)
     return batch
 
 

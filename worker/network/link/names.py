@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterable
 from ipaddress import IPv4Address
 from typing import Final
@@ -16,6 +17,7 @@ It cannot clash with the name of a task's namespace, because no task ID has six 
 COMMON_PREFIX: Final = "sp"
 """The name prefix shared by all nodes' links in the host namespace."""
 MESH_PREFIX: Final = f"{COMMON_PREFIX}mesh"
+_NODE_DEVICE: Final = re.compile(rf"{COMMON_PREFIX}[0-9a-f]{{6}}(-0|[0-9a-z]{{7}})|{MESH_PREFIX}[0-9a-f]{{6}}")
 
 _DIGITS: Final = "0123456789abcdefghijklmnopqrstuvwxyz"
 _TASK_DIGITS: Final = 7
@@ -37,6 +39,21 @@ def anchor(key: str) -> str:
 def mesh(key: str) -> str:
     """Return the name of a node's WireGuard device. It does not start with `prefix(key)`, which marks task links."""
     return f"{MESH_PREFIX}{key[:6]}"
+
+
+def own_devices(key: str) -> tuple[str, ...]:
+    """Return the name prefixes of the devices over which only a node, its tasks and its mesh peers send.
+
+    With the NUL terminator, a prefix matches one name.
+    """
+    return "lo\0", prefix(key), f"{mesh(key)}\0"
+
+
+def is_lookalike(name: str, key: str) -> bool:
+    """Return whether an interface has `COMMON_PREFIX` but belongs to no node, such as `spine0`."""
+    return name.startswith(COMMON_PREFIX) and not (
+        f"{name}\0".startswith(own_devices(key)) or _NODE_DEVICE.fullmatch(name)
+    )
 
 
 def host_end(key: str, task_id: str) -> str:

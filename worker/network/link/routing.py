@@ -10,7 +10,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Final
 
-from swarmpy.worker.network.link import sysctl
+from swarmpy.worker.network.link import names, sysctl
 
 _IP_FORWARD: Final = "net/ipv4/ip_forward"
 _INTERFACES: Final = Path("/proc/sys/net/ipv4/conf")
@@ -45,6 +45,11 @@ def restore_forwarding() -> None:
     if is_for_tasks():
         _set_all(_OFF)
         sysctl.write({_name(_DEFAULT_INTERFACE): _OFF})
+
+
+def lookalikes(key: str) -> tuple[str, ...]:
+    """Return the host's interfaces that only have a name like those of nodes."""
+    return tuple(sorted(name for name in _interfaces() if names.is_lookalike(name, key)))
 
 
 def _set_all(value: str) -> None:

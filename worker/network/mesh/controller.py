@@ -446,8 +446,9 @@ class MeshController:
 
     async def _set_guards_directly(self, layout: MeshLayout | None) -> None:
         from swarmpy.worker.network.mesh import guards
+        from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
 
         if layout is None:
             await asyncio.to_thread(guards.remove_guards, self._key)
         else:
-            await asyncio.to_thread(guards.install_guards, self._guard_table, self._key, layout, None)
+            await asyncio.to_thread(guards.install_guards, self._guard_table, self._key, layout, GuardedPorts())

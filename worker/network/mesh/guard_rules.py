@@ -12,11 +12,17 @@ The host's firewall accepts everything from the device, and a container's packet
 
 from __future__ import annotations
 
-from collections.abc import Mapping
 from typing import Final
 
 from swarmpy.model.networking.endpoints import Transport
-from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftSet, NftSetField
+from swarmpy.worker.machine.netfilter.batch import (
+    DESTINATION_KEY,
+    PORT_KEY,
+    NetfilterHook,
+    NftBaseChain,
+    NftSet,
+    NftSetField,
+)
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
     CT_ESTABLISHED,
@@ -53,7 +59,7 @@ from swarmpy.worker.machine.netfilter.matches import (
     source_within,
     tcp_syn,
 )
-from swarmpy.worker.machine.netfilter.table import NftChain, NftTable
+from swarmpy.worker.machine.netfilter.table import Elements, NftChain, NftTable
 from swarmpy.worker.network.link import names
 from swarmpy.worker.network.mesh.guard_ports import GuardedPorts
 from swarmpy.worker.network.mesh.layout import MeshLayout
@@ -62,12 +68,6 @@ INGRESS_PORTS: Final = "ingress_ports"
 HOST_MODE_PORTS: Final = "host_mode_ports"
 PRIVATE_PORTS: Final = "private_ports"
 FORMER_ADDRESSES: Final = "former_addresses"
-SETS: Final = (
-    NftSet(INGRESS_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(HOST_MODE_PORTS, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(PRIVATE_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(FORMER_ADDRESSES, (NftSetField.ADDRESS,)),
-)
 
 _LOOPBACK: Final = "lo\0"  # with the terminator, the match is exact
 _TCP_IP_HEADERS_BYTES: Final = 40
@@ -77,25 +77,23 @@ def table_name(key: str) -> str:
     return f"swarmpy_mesh_{key}"
 
 
-def set_keys(layout: MeshLayout, ports: GuardedPorts | None) -> dict[str, frozenset[bytes]]:
-    """Return the keys of the table's sets, by name. Without `ports`, the sets of ports are left out."""
+def _sets(layout: MeshLayout, ports: GuardedPorts) -> dict[NftSet, Elements]:
     others = (former for former, address in layout.former_addresses.items() if address != layout.address)
-    keys = {FORMER_ADDRESSES: frozenset(former.packed for former in others)}
-    if ports is not None:
-        for name, numbers in ((INGRESS_PORTS, ports.ingress), (PRIVATE_PORTS, ports.private)):
-            keys[name] = frozenset(protocol_port_key(_protocol(transport), port) for transport, port in numbers)
-        keys[HOST_MODE_PORTS] = frozenset(
-            destination_key(node, _protocol(transport), port) for node, transport, port in ports.host_mode
-        )
-    return keys
+    host_mode = {destination_key(node, _protocol(transport), port) for node, transport, port in ports.host_mode}
+    return {
+        NftSet(INGRESS_PORTS, PORT_KEY): {protocol_port_key(_protocol(kind), port) for kind, port in ports.ingress},
+        NftSet(HOST_MODE_PORTS, DESTINATION_KEY): host_mode,
+        NftSet(PRIVATE_PORTS, PORT_KEY): {protocol_port_key(_protocol(kind), port) for kind, port in ports.private},
+        NftSet(FORMER_ADDRESSES, (NftSetField.ADDRESS,)): {former.packed for former in others},
+    }
 
 
 def _protocol(transport: Transport) -> int:
     return PROTOCOLS[transport.name.lower()]
 
 
-def build_table(key: str, layout: MeshLayout, keys: Mapping[str, frozenset[bytes]]) -> NftTable:
-    """Return the mesh's nftables table. `key` identifies the node, and `keys` has the keys of all its sets."""
+def build_table(key: str, layout: MeshLayout, ports: GuardedPorts) -> NftTable:
+    """Return the mesh's nftables table. `key` identifies the node."""
     device, tasks = names.mesh(key), names.prefix(key)
     chains = {
         "arrival": NftChain(_arrival(layout, device, tasks), NftBaseChain("filter", NetfilterHook.PREROUTING, -300)),
@@ -107,7 +105,7 @@ def build_table(key: str, layout: MeshLayout, keys: Mapping[str, frozenset[bytes
     }
     if layout.former_addresses:  # before the SNAT of published ports to the data address
         chains["translate"] = NftChain(_translate(layout, device), NftBaseChain("nat", NetfilterHook.POSTROUTING, 98))
-    return NftTable(table_name(key), chains, {nft_set: keys[nft_set.name] for nft_set in SETS})
+    return NftTable(table_name(key), chains, _sets(layout, ports))
 
 
 def _arrival(layout: MeshLayout, device: str, tasks: str) -> list[Expressions]:

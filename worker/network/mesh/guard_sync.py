@@ -43,6 +43,7 @@ class MeshGuardSync:
         key: str,
         layout: MeshLayout | None,
         view: Callable[[], NetworkView],
+        saved_view: Callable[[], NetworkView],
         on_check: Callable[[], None],
         clock: Clock,
     ) -> None:
@@ -51,10 +52,11 @@ class MeshGuardSync:
         Args:
             key: the node's key.
             view: returns the cluster's endpoints.
+            saved_view: reads the endpoints that were saved last. It blocks.
             on_check: called whenever `problems` may have changed.
         """
         self._key, self._view, self._on_check, self._clock = key, view, on_check, clock
-        self.layout = layout
+        self._saved_view, self.layout = saved_view, layout
         self.problems: tuple[str, ...] = ()
         self._is_installed = False
         self._ports: GuardedPorts | None = None
@@ -111,6 +113,9 @@ class MeshGuardSync:
     async def _install(self, layout: MeshLayout) -> None:
         from swarmpy.worker.network.mesh.guards import install_guards
 
+        if self._ports is None:
+            saved = await asyncio.to_thread(self._saved_view)
+            self._ports = guarded_ports(saved.services, saved.host_ports, str(layout.address))
         install = asyncio.to_thread(install_guards, self._table, self._key, layout, self._ports)
         self._report(await run_to_completion(install))
         self._is_installed = True

@@ -11,11 +11,8 @@ from __future__ import annotations
 
 from ipaddress import IPv4Network
 
-from swarmpy.errors import Code
-from swarmpy.util.suppress import suppress_code
-from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import Netfilter, NetfilterSocket
-from swarmpy.worker.machine.netfilter.table import NftTable, TableSync, delete_table
+from swarmpy.worker.machine.netfilter.table import TableSync, delete_table
 from swarmpy.worker.machine.routes import MESH_GUARD_METRIC
 from swarmpy.worker.network.link import messages, names
 from swarmpy.worker.network.link.rtnl import RtnetlinkSocket
@@ -28,12 +25,12 @@ from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.nft.openings import MESH_INPUT
 
 
-def install_guards(table: TableSync, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> tuple[str, ...]:
+def install_guards(table: TableSync, key: str, layout: MeshLayout, ports: GuardedPorts) -> tuple[str, ...]:
     """Install or repair the route, the table and the accept rules in other firewalls.
 
     Args:
         key: the node's key.
-        ports: the ports for the table's sets; None leaves those sets unchanged.
+        ports: the ports for the table's sets.
 
     Returns:
         Messages about firewalls that still drop what arrives through the mesh.
@@ -43,7 +40,7 @@ def install_guards(table: TableSync, key: str, layout: MeshLayout, ports: Guarde
     """
     _set_route(layout.subnet)
     with NetfilterSocket.open() as sock:
-        table.sync(sock, _build_table(sock, key, layout, ports), verify=True)
+        table.sync(sock, guard_rules.build_table(key, layout, ports), verify=True)
         return _accept_rules(sock, key).ensure()
 
 
@@ -54,7 +51,7 @@ def set_guarded_ports(table: TableSync, key: str, layout: MeshLayout, ports: Gua
         SwarmError: the kernel rejects the change.
     """
     with NetfilterSocket.open() as sock:
-        table.sync(sock, _build_table(sock, key, layout, ports))
+        table.sync(sock, guard_rules.build_table(key, layout, ports))
 
 
 def remove_guards(key: str) -> None:
@@ -89,16 +86,3 @@ def _set_route(subnet: IPv4Network | None) -> None:
 def _guarded_subnets(rtnl: RtnetlinkSocket) -> set[IPv4Network]:
     routes = map(messages.read_route, rtnl.dump(messages.dump(messages.GET_ROUTE)))
     return {route.destination for route in routes if route is not None and route.metric == MESH_GUARD_METRIC}
-
-
-def _build_table(sock: Netfilter, key: str, layout: MeshLayout, ports: GuardedPorts | None) -> NftTable:
-    keys = guard_rules.set_keys(layout, ports)
-    unknown = (nft_set.name for nft_set in guard_rules.SETS if nft_set.name not in keys)
-    existing = {name: _read_keys(sock, guard_rules.table_name(key), name) for name in unknown}
-    return guard_rules.build_table(key, layout, existing | keys)
-
-
-def _read_keys(sock: Netfilter, table: str, name: str) -> frozenset[bytes]:
-    with suppress_code(Code.NOT_FOUND):
-        return frozenset(element.key for element in dump.elements(sock, table, name))
-    return frozenset()

@@ -4,5 +4,5 @@ It builds on `swarmpy.worker.machine.netfilter`. `host_table` manages one table 
 adds accept rules to other firewalls, `vips` manages one table per task namespace (`swarmpy`), and `conntrack` deletes
 stale flows.
 
-The kernel holds all state, and a restarted worker reads it back. Nothing is stored on disk.
+A restarted worker rebuilds the host's tables from `records.StoredNetwork`.
 """

@@ -5,12 +5,7 @@ from __future__ import annotations
 from ipaddress import IPv4Address
 from typing import Final
 
-from swarmpy.worker.machine.netfilter.batch import (
-    NetfilterHook,
-    NftBaseChain,
-    NftSet,
-    NftSetField,
-)
+from swarmpy.worker.machine.netfilter.batch import ENDPOINT, NetfilterHook, NftBaseChain, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     FIRST_REGISTER,
     FIRST_WORD,
@@ -20,7 +15,7 @@ from swarmpy.worker.machine.netfilter.expressions import (
 )
 from swarmpy.worker.machine.netfilter.matches import PROTOCOLS, destination, destination_port, endpoint, protocol
 from swarmpy.worker.machine.netfilter.sock import Netfilter
-from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, replace_table
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, ensure_table
 
 TABLE: Final = "swarmpy-names"
 SERVER: Final = "server"
@@ -36,7 +31,7 @@ def redirect_dns(sock: Netfilter, server: IPv4Address, port: int) -> None:
     Raises:
         SwarmError: the kernel rejects the change.
     """
-    servers = NftSet(SERVER, (NftSetField.ADDRESS,), (NftSetField.ADDRESS, NftSetField.PORT))
+    servers = NftSet(SERVER, (NftSetField.ADDRESS,), ENDPOINT)
     to_dns_port = (destination_port(FIRST_REGISTER), CompareRegister(DNS_PORT.to_bytes(2)))
     redirect = (
         destination(),
@@ -45,4 +40,5 @@ def redirect_dns(sock: Netfilter, server: IPv4Address, port: int) -> None:
     )
     rules = [(*protocol(number), *to_dns_port, *redirect) for number in PROTOCOLS.values()]
     output = NftChain(rules, NftBaseChain("nat", NetfilterHook.OUTPUT, -100))
-    replace_table(sock, NftTable(TABLE, {"output": output}, {servers: {server.packed: endpoint(server, port)}}))
+    sets = {servers: {server.packed: endpoint(server, port)}}
+    ensure_table(sock, NftTable(TABLE, {"output": output}, sets, comment=f"swarmpy names 1 {server}:{port}"))

@@ -6,7 +6,7 @@ Each task has its own veth pair, whose host end starts with the node's prefix, a
                  outside the cluster
     entrance     drops new connections from internal-only tasks, except to the host as their gateway, from tasks to
                  the private ports of any node, and from outside the cluster to this node's private ports
-    prerouting   DNAT of published ports for incoming packets
+    prerouting   DNAT of published ports for incoming packets, unless `admission` drops them
     output       DNAT of published ports for locally generated packets
     forward      accepts published ports and blocks all other traffic to and between tasks, except between
                  standalone containers on the default bridge
@@ -17,17 +17,19 @@ Each task has its own veth pair, whose host end starts with the node's prefix, a
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import lru_cache
 from ipaddress import AddressValueError, IPv4Address, IPv4Network
 from typing import Final, Literal
 
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS, PUBLIC_CLIENT_TOS, VXLAN_PORT
 from swarmpy.worker.machine.netfilter.batch import (
+    DESTINATION_KEY,
+    ENDPOINT,
+    PORT_KEY,
     NetfilterHook,
     NftBaseChain,
     NftSet,
-    NftSetElement,
     NftSetField,
 )
 from swarmpy.worker.machine.netfilter.expressions import (
@@ -45,6 +47,8 @@ from swarmpy.worker.machine.netfilter.expressions import (
     MaskRegister,
     Masquerade,
     NftSetLookup,
+    NftVerdict,
+    NftVerdictCode,
     PacketHeaderLayer,
     PacketMetadataKey,
     SourceNat,
@@ -75,7 +79,7 @@ from swarmpy.worker.machine.netfilter.matches import (
     to_loopback,
     type_of_service,
 )
-from swarmpy.worker.machine.netfilter.table import Elements, NftChain
+from swarmpy.worker.machine.netfilter.table import Elements, NftChain, NftTable
 from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.snapshot import PrivatePort
 
@@ -92,27 +96,26 @@ BRIDGED: Final = "bridged"
 LAN_ROUTED_SET: Final = "turned"
 TASK_PORTS: Final = "task_ports"
 OWN_TASK_PORTS: Final = "own_task_ports"
+TASK_SETS: Final = (INTERNAL_ONLY_SET, LOCAL_ADDRESSES_SET, BRIDGED, LAN_ROUTED_SET)
+ADMISSION: Final = "admission"
+CHECK_CLIENT: Final = (NftVerdict(NftVerdictCode.JUMP, ADMISSION),)
 _VNI_OFFSET: Final = 12  # after the UDP header, and VXLAN's flags
 _OUR_VNI_BIT: Final = b"\x80"
 """The highest bit of the VNI, which is set for all overlay networks (see `manager.allocator.subnets.FIRST_VNI`)."""
 
 SETS: Final = (
-    NftSet(
-        PUBLISHED,
-        (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT),
-        (NftSetField.ADDRESS, NftSetField.PORT),
-    ),
-    NftSet(PUBLISHED_ANY, (NftSetField.PROTOCOL, NftSetField.PORT), (NftSetField.ADDRESS, NftSetField.PORT)),
+    NftSet(PUBLISHED, DESTINATION_KEY, ENDPOINT),
+    NftSet(PUBLISHED_ANY, PORT_KEY, ENDPOINT),
     NftSet(HAIRPIN_SET, (NftSetField.ADDRESS, NftSetField.ADDRESS)),
-    NftSet(PRIVATE, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(PRIVATE, DESTINATION_KEY),
     NftSet(NODES, (NftSetField.ADDRESS,)),
     NftSet(INTERNAL_ONLY_SET, (NftSetField.INTERFACE,)),
     NftSet(GATEWAYS, (NftSetField.ADDRESS,)),
     NftSet(LOCAL_ADDRESSES_SET, (NftSetField.ADDRESS,)),
     NftSet(BRIDGED, (NftSetField.ADDRESS,)),
     NftSet(LAN_ROUTED_SET, (NftSetField.ADDRESS,)),
-    NftSet(TASK_PORTS, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(OWN_TASK_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
+    NftSet(TASK_PORTS, DESTINATION_KEY),
+    NftSet(OWN_TASK_PORTS, PORT_KEY),
 )
 
 _NOT_A_NODE: Final = (source(), NftSetLookup(NODES, inverted=True))
@@ -133,6 +136,7 @@ class EgressConfig:
         tunnel_ports: the UDP ports on which the node receives VXLAN traffic.
         is_router: whether the host also forwards traffic unrelated to tasks.
         tunnel_device: the only device from which VXLAN traffic is accepted; empty for any.
+        lookalikes: the host's other interfaces whose names start with `COMMON_PREFIX`.
     """
 
     prefix: str
@@ -140,6 +144,7 @@ class EgressConfig:
     tunnel_ports: tuple[int, ...] = (VXLAN_PORT,)
     is_router: bool = True
     tunnel_device: str = ""
+    lookalikes: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, order=True)
@@ -172,11 +177,20 @@ def chains(links: EgressConfig, *, knows_nodes: bool) -> Mapping[str, NftChain]:
         "entrance": NftChain(  # after conntrack, before NAT
             _entrance(links, knows_nodes=knows_nodes), NftBaseChain("filter", NetfilterHook.PREROUTING, -150)
         ),
-        "prerouting": NftChain(_publishing(), NftBaseChain("nat", NetfilterHook.PREROUTING, -100)),
+        "prerouting": NftChain([CHECK_CLIENT, *_publishing()], NftBaseChain("nat", NetfilterHook.PREROUTING, -100)),
         "output": NftChain(_publishing(), NftBaseChain("nat", NetfilterHook.OUTPUT, -100)),
         "forward": NftChain(_forward(links), NftBaseChain("filter", NetfilterHook.FORWARD, 0)),
         "postrouting": NftChain(_postrouting(links), NftBaseChain("nat", NetfilterHook.POSTROUTING, 100)),
     }
+
+
+def with_admission(table: NftTable, admission: NftTable | None) -> NftTable:
+    """Add the port guard's chain `admission`, which drops the clients that a restricted port does not allow.
+
+    Each table that forwards ports has its own copy, so that no flush or rebuild leaves DNAT without the check.
+    """
+    admission = admission or NftTable("", {ADMISSION: NftChain(())})
+    return replace(table, chains={**table.chains, **admission.chains}, sets={**table.sets, **admission.sets})
 
 
 def _raw(links: EgressConfig, *, knows_nodes: bool) -> list[Expressions]:
@@ -241,6 +255,8 @@ def _forward(links: EgressConfig) -> list[Expressions]:
     if not links.is_router:
         others = (*not_in_interface(COMMON_PREFIX), *not_out_interface(COMMON_PREFIX))
         rules.append((*others, *destination_untranslated(), DROP))
+        foreign = (match(f"{name}\0") for name in links.lookalikes for match in (in_interface, out_interface))
+        rules += [(*match, *not_in_interface(links.prefix), *destination_untranslated(), DROP) for match in foreign]
     return rules
 
 
@@ -284,6 +300,11 @@ def publication_elements(publications: Iterable[HostPortForward]) -> dict[str, E
     return {PUBLISHED: on_address, PUBLISHED_ANY: on_any, PRIVATE: private, HAIRPIN_SET: hairpins}
 
 
+def read_port(key: bytes) -> tuple[Transport, int]:
+    """Decode a key of the map `published_any`."""
+    return "tcp" if key[0] == PROTOCOLS["tcp"] else "udp", int.from_bytes(key[4:6], "big")
+
+
 @lru_cache(maxsize=65536)  # every change to a task's ports encodes those of all tasks
 def task_port_key(port: PrivatePort) -> bytes | None:
     """Return the key of a private port in the set `task_ports`, or None if its node has no IPv4 address."""
@@ -291,13 +312,3 @@ def task_port_key(port: PrivatePort) -> bytes | None:
         return destination_key(IPv4Address(port.address), PROTOCOLS[port.transport.name.lower()], port.port)
     except AddressValueError:
         return None
-
-
-def read_publication(element: NftSetElement) -> HostPortForward:
-    """Decode a published port from an nftables map element, whose key may or may not include a host address."""
-    value = element.value
-    assert isinstance(value, bytes), "both maps hold addresses and ports"
-    key = element.key if len(element.key) == 12 else ANY_ADDRESS.packed + element.key
-    transport: Transport = "tcp" if key[4] == PROTOCOLS["tcp"] else "udp"
-    port, target_port = (int.from_bytes(raw, "big") for raw in (key[8:10], value[4:6]))
-    return HostPortForward(transport, IPv4Address(key[:4]), port, IPv4Address(value[:4]), target_port)

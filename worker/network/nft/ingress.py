@@ -16,7 +16,7 @@ port, the load balancer's own responses are not tracked, so that its clients mig
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
 from ipaddress import IPv4Address, IPv4Network
@@ -24,11 +24,12 @@ from typing import Final
 
 from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.netfilter.batch import (
+    DESTINATION_KEY,
+    PORT_KEY,
     NetfilterHook,
     NftBaseChain,
     NftBatch,
     NftSet,
-    NftSetField,
 )
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
@@ -50,12 +51,10 @@ from swarmpy.worker.machine.netfilter.expressions import (
     NftVerdict,
     NftVerdictCode,
     NumberGenerator,
+    PacketHeaderLayer,
     PacketMetadataKey,
     SourceNat,
     native,
-)
-from swarmpy.worker.machine.netfilter.expressions import (
-    PacketHeaderLayer as Part,
 )
 from swarmpy.worker.machine.netfilter.matches import (
     ICMP,
@@ -78,7 +77,7 @@ from swarmpy.worker.machine.netfilter.sock import Netfilter
 from swarmpy.worker.machine.netfilter.table import Elements, NftChain, NftTable, TableSync, delete_table
 from swarmpy.worker.network.nft import late_responses
 from swarmpy.worker.network.nft.conntrack import UdpConntrackEntry
-from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, Transport
+from swarmpy.worker.network.nft.host_rules import ANY_ADDRESS, CHECK_CLIENT, Transport, with_admission
 
 PREFIX: Final = "swarmpy_ports_"
 PORTS: Final = "ports"
@@ -93,28 +92,22 @@ _RESET_AND_ACK: Final = 0x14
 _UNREACHABLE: Final = 3
 _TOO_LARGE: Final = 4
 _PORT_REGISTER: Final = 2
-_SETS: Final = (
-    NftSet(PORTS, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT), verdict=True),
-    NftSet(PORTS_ANY, (NftSetField.PROTOCOL, NftSetField.PORT), verdict=True),
-    NftSet(REMOTE, (NftSetField.ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(PORT_NUMBERS, (NftSetField.PROTOCOL, NftSetField.PORT)),
-)
 
 
 _REJECTION_MATCHES: Final[tuple[tuple[NftExpression, ...], ...]] = (
     # Match the flags first, because few packets have them. A reset in response to a SYN has sequence number 0.
     (
-        LoadPacketBytes(Part.TRANSPORT, 13, 1),
+        LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 13, 1),
         CompareRegister(bytes((_RESET_AND_ACK,))),
         *protocol(TCP),
-        LoadPacketBytes(Part.TRANSPORT, 4, 4),
+        LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 4, 4),
         CompareRegister(bytes(4)),
     ),
     (
         *protocol(ICMP),
-        LoadPacketBytes(Part.TRANSPORT, 0, 1),
+        LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 0, 1),
         CompareRegister(bytes((_UNREACHABLE,))),
-        LoadPacketBytes(Part.TRANSPORT, 1, 1),
+        LoadPacketBytes(PacketHeaderLayer.TRANSPORT, 1, 1),
         CompareRegister(bytes((_TOO_LARGE,)), CompareOperator.NOT_EQUAL),
     ),
 )
@@ -171,10 +164,17 @@ class IngressNftTable:
         sock: a netfilter socket in the host's network namespace.
         key: the node's key.
         data_address: the address by which other nodes know this node.
+        admission: returns the port guard's current rules, if it has any.
     """
 
-    def __init__(self, sock: Netfilter, key: str, data_address: IPv4Address) -> None:
-        self._sock = sock
+    def __init__(
+        self,
+        sock: Netfilter,
+        key: str,
+        data_address: IPv4Address,
+        admission: Callable[[], NftTable | None] = lambda: None,
+    ) -> None:
+        self._sock, self._admission = sock, admission
         self._data_address = data_address
         self._table = PREFIX + key
         self._ports: dict[IngressPort, tuple[DnatTarget, ...]] = {}
@@ -206,14 +206,13 @@ class IngressNftTable:
         for entry, targets in ports.items():
             unchanged = self._port_chains.get(chain(entry)) if self._ports.get(entry) == targets else None
             port_chains[chain(entry)] = unchanged or NftChain(self._port_rules(entry, targets))
-        elements = _elements(ports)
-        sets = {nft_set: elements[nft_set.name] for nft_set in _SETS}
-        timeouts = {}
+        sets, timeouts = _sets(ports), {}
         if self._has_timeouts:
             sets |= dict.fromkeys(late_responses.SETS, frozenset())
             timeouts = {SHORT_TIME_WAIT: (TCP, {TIME_WAIT: TIME_WAIT_S}), **late_responses.TIMEOUTS}
         chains = {**_base_chains(self._data_address, has_timeouts=self._has_timeouts), **port_chains}
-        self._kernel.sync(self._sock, NftTable(self._table, chains, sets, timeouts=timeouts), verify=verify)
+        table = with_admission(NftTable(self._table, chains, sets, timeouts=timeouts), self._admission())
+        self._kernel.sync(self._sock, table, verify=verify)
         self._ports, self._port_chains = dict(ports), port_chains
 
     def expect_responses(self, flows: Iterable[UdpConntrackEntry]) -> None:
@@ -273,7 +272,9 @@ def _base_chains(data_address: IPv4Address, *, has_timeouts: bool) -> Mapping[st
     from_node = (*to_remote, LoadConstant(data_address.packed), SourceNat())
     refusals = [(*refusal, *_DNATED_TCP, DROP) for refusal in _REJECTION_MATCHES]
     return {
-        "prerouting": NftChain([*to_client, *dispatch], NftBaseChain("nat", NetfilterHook.PREROUTING, -99)),
+        "prerouting": NftChain(
+            [*to_client, CHECK_CLIENT, *dispatch], NftBaseChain("nat", NetfilterHook.PREROUTING, -99)
+        ),
         "output": NftChain([*output, *dispatch], NftBaseChain("nat", NetfilterHook.OUTPUT, -99)),
         # This runs before the host table's masquerade.
         "postrouting": NftChain([*from_port, from_node], NftBaseChain("nat", NetfilterHook.POSTROUTING, 99)),
@@ -288,8 +289,7 @@ def chain(entry: IngressPort) -> str:
     return f"port-{entry.address}-{entry.port}-{entry.transport}"
 
 
-def _elements(ports: Ports) -> dict[str, Elements]:
-    """Return the elements of `_SETS`, by set name."""
+def _sets(ports: Ports) -> dict[NftSet, Elements]:
     on_address, on_any, remote, numbers = {}, {}, set[bytes](), set()
     for entry, targets in ports.items():
         transport, verdict = PROTOCOLS[entry.transport], NftVerdict(NftVerdictCode.GOTO, chain(entry))
@@ -300,4 +300,9 @@ def _elements(ports: Ports) -> dict[str, Elements]:
         else:
             on_address[entry.address.packed + number] = verdict
         remote.update(destination_key(target.address, transport, target.port) for target in targets if target.remote)
-    return {PORTS: on_address, PORTS_ANY: on_any, REMOTE: remote, PORT_NUMBERS: numbers}
+    return {
+        NftSet(PORTS, DESTINATION_KEY, verdict=True): on_address,
+        NftSet(PORTS_ANY, PORT_KEY, verdict=True): on_any,
+        NftSet(REMOTE, DESTINATION_KEY): remote,
+        NftSet(PORT_NUMBERS, PORT_KEY): numbers,
+    }

@@ -14,7 +14,7 @@ from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, CT_NEW, Reject
 from swarmpy.worker.machine.netfilter.matches import in_state, out_interface, to_address
 from swarmpy.worker.machine.netfilter.sock import Netfilter
-from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, delete_table, replace_table
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, delete_table, ensure_table
 
 TABLE: Final = "swarmpy-enclosure"
 
@@ -29,11 +29,13 @@ def block_outbound(sock: Netfilter, interface: str, gateways: Iterable[IPv4Addre
     Raises:
         SwarmError: the kernel rejects the change.
     """
-    allowed = [(*to_address(gateway), ACCEPT) for gateway in sorted(gateways)]
+    others = sorted(gateways)
+    allowed = [(*to_address(gateway), ACCEPT) for gateway in others]
     # The NUL terminator makes this an exact match rather than a prefix match.
     rejected = (*out_interface(f"{interface}\0"), *in_state(CT_NEW), Reject())
     output = NftChain([*allowed, rejected], NftBaseChain("filter", NetfilterHook.OUTPUT, 0))
-    replace_table(sock, NftTable(TABLE, {"output": output}))
+    comment = " ".join(("swarmpy enclosure 2", interface, *map(str, others)))
+    ensure_table(sock, NftTable(TABLE, {"output": output}, comment=comment))
 
 
 def allow_outbound(sock: Netfilter) -> None:

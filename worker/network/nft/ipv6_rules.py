@@ -10,11 +10,11 @@ Internal-only tasks need no rule, because their links have no IPv6.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from ipaddress import IPv6Address
 from typing import Final, NamedTuple
 
-from swarmpy.worker.machine.netfilter.batch import IPV6, NetfilterHook, NftBaseChain, NftSet, NftSetField
+from swarmpy.worker.machine.netfilter.batch import IPV6, PORT_KEY, NetfilterHook, NftBaseChain, NftSet, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     ACCEPT,
     CT_ESTABLISHED,
@@ -59,10 +59,6 @@ from swarmpy.worker.network.link.names import COMMON_PREFIX
 from swarmpy.worker.network.nft.host_rules import OWN_TASK_PORTS, TASK_PORTS
 from swarmpy.worker.network.snapshot import PrivatePort
 
-SETS: Final = (
-    NftSet(TASK_PORTS, (NftSetField.IPV6_ADDRESS, NftSetField.PROTOCOL, NftSetField.PORT)),
-    NftSet(OWN_TASK_PORTS, (NftSetField.PROTOCOL, NftSetField.PORT)),
-)
 _DESTINATION_OFFSET: Final = 24
 _LOAD_DESTINATION: Final = (
     LoadPacketBytes(PacketHeaderLayer.NETWORK, _DESTINATION_OFFSET, 16, FIRST_WORD),
@@ -79,32 +75,31 @@ class Ipv6Layout(NamedTuple):
         tunnel_ports: the UDP ports on which nodes receive VXLAN traffic.
         is_router: whether the host also forwards traffic unrelated to tasks.
         routing_interfaces: the interfaces whose traffic the host forwards even if `is_router` is false.
+        lookalikes: the host's other interfaces whose names start with `COMMON_PREFIX`.
     """
 
     prefix: str
     tunnel_ports: tuple[int, ...]
     is_router: bool
     routing_interfaces: tuple[str, ...]
+    lookalikes: tuple[str, ...]
 
 
-def set_keys(ports: Iterable[PrivatePort], data_address: str) -> dict[str, frozenset[bytes]]:
-    """Return the keys of the table's sets, by name, for the private ports of the whole cluster."""
+def build_table(name: str, layout: Ipv6Layout, ports: Iterable[PrivatePort], data_address: str) -> NftTable:
+    """Return the table. `ports` are the private ports of the whole cluster."""
     keys = [(port.address, protocol_port_key(PROTOCOLS[port.transport.name.lower()], port.port)) for port in ports]
-    return {
-        TASK_PORTS: frozenset(IPv6Address(address).packed + key for address, key in keys if ":" in address),
-        OWN_TASK_PORTS: frozenset(key for address, key in keys if address == data_address),
+    everywhere = {IPv6Address(address).packed + key for address, key in keys if ":" in address}
+    sets = {
+        NftSet(TASK_PORTS, (NftSetField.IPV6_ADDRESS, *PORT_KEY)): everywhere,
+        NftSet(OWN_TASK_PORTS, PORT_KEY): {key for address, key in keys if address == data_address},
     }
-
-
-def build_table(name: str, layout: Ipv6Layout, keys: Mapping[str, frozenset[bytes]]) -> NftTable:
-    """Return the table. `keys` is the result of `set_keys`."""
     masquerade = (*in_interface(layout.prefix), Masquerade())
     chains = {
         "entrance": NftChain(_entrance(layout), NftBaseChain("filter", NetfilterHook.PREROUTING, -150)),
         "forward": NftChain(_forward(layout), NftBaseChain("filter", NetfilterHook.FORWARD, 0)),
         "postrouting": NftChain([masquerade], NftBaseChain("nat", NetfilterHook.POSTROUTING, 100)),
     }
-    return NftTable(name, chains, {nft_set: keys[nft_set.name] for nft_set in SETS}, IPV6)
+    return NftTable(name, chains, sets, IPV6)
 
 
 def _entrance(layout: Ipv6Layout) -> list[Expressions]:
@@ -133,9 +128,10 @@ def _forward(layout: Ipv6Layout) -> list[Expressions]:
         (*from_task, *in_state(CT_INVALID), DROP),  # invalid packets would not be masqueraded
     ]
     if not layout.is_router:
-        # Other swarmpy nodes on this machine filter their own interfaces, so let that traffic pass.
-        rules += [(*in_interface(COMMON_PREFIX), ACCEPT)]
-        rules += [(*out_interface(COMMON_PREFIX), *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)]
         rules += [(*in_interface(f"{name}\0"), ACCEPT) for name in layout.routing_interfaces]
+        # Other swarmpy nodes on this machine filter their own interfaces, so let that traffic pass.
+        rules += [(*out_interface(COMMON_PREFIX), *in_state(CT_ESTABLISHED | CT_RELATED), ACCEPT)]
+        rules += [(*in_interface(f"{name}\0"), DROP) for name in layout.lookalikes]
+        rules += [(*in_interface(COMMON_PREFIX), ACCEPT)]
         rules += [(DROP,)]
     return rules

@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final
 
-from swarmpy.worker.machine.netfilter.batch import NftBatch, NftSet, NftSetElement, NftSetField
+from swarmpy.worker.machine.netfilter.batch import ENDPOINT, NftBatch, NftSet, NftSetElement
 from swarmpy.worker.machine.netfilter.expressions import (
     FIRST_REGISTER,
     FIRST_WORD,
@@ -41,10 +41,9 @@ ZERO_TIMEOUT: Final = "at-once"
 LATE_CLIENTS: Final = "late_clients"
 LATE_PORTS: Final = "late_ports"
 _UNANSWERED, _ANSWERED = 0, 1
-_ENDPOINT: Final = (NftSetField.ADDRESS, NftSetField.PORT)
 TIMEOUTS: Final = {ZERO_TIMEOUT: (UDP, {_UNANSWERED: 0, _ANSWERED: 0})}
 SETS: Final = tuple(
-    NftSet(name, (*_ENDPOINT, *_ENDPOINT), _ENDPOINT, lasting_ms=round(GRACE_PERIOD_S * 1000))
+    NftSet(name, (*ENDPOINT, *ENDPOINT), ENDPOINT, lasting_ms=round(GRACE_PERIOD_S * 1000))
     for name in (LATE_CLIENTS, LATE_PORTS)
 )
 _TASK: Final = (*protocol(UDP), source(FIRST_WORD), source_port(FIRST_WORD + 1))

@@ -21,13 +21,7 @@ from typing import Final
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import Transport
-from swarmpy.worker.machine.netfilter.batch import (
-    NetfilterHook,
-    NftBaseChain,
-    NftSet,
-    NftSetElement,
-    NftSetField,
-)
+from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, NftSet, NftSetElement, NftSetField
 from swarmpy.worker.machine.netfilter.expressions import (
     CT_NEW,
     FIRST_REGISTER,

@@ -12,7 +12,7 @@ import structlog
 from swarmpy.errors import Code, SwarmError
 from swarmpy.worker.machine.netfilter import dump
 from swarmpy.worker.machine.netfilter.sock import Netfilter
-from swarmpy.worker.machine.netfilter.table import delete_table, has_rules, replace_table, update_table
+from swarmpy.worker.machine.netfilter.table import ensure_table, replace_table, update_table
 from swarmpy.worker.network.nft.vip import Vip, VipPort, WithdrawnBackends
 from swarmpy.worker.network.nft.vip_rules import BACKENDS, TABLE, VIPS, read, renumber, vip_table
 
@@ -58,9 +58,8 @@ class VipTable:
         """
         found = {} if dump.table(self._sock, TABLE) is None else self._read()
         wanted = self._vips if self._is_known else found or {}
-        table = vip_table(wanted, self._ports)
-        if found != wanted or not has_rules(self._sock, table):
-            replace_table(self._sock, table)
+        write = ensure_table if found == wanted else replace_table
+        write(self._sock, vip_table(wanted, self._ports))
         self._vips, self._is_known = wanted, True
 
     def _read(self) -> dict[IPv4Address, list[IPv4Address]] | None:
@@ -106,11 +105,9 @@ class VipTable:
             replace_table(self._sock, vip_table(kept | new, ports))
         before = {address: self.destinations(address) for address in wanted}
         self._ports = ports
-        for address, backends in wanted.items():
-            if backends is None:
-                self._vips.pop(address, None)
-            else:
-                self._vips[address] = backends
+        for address in old.keys() - new.keys():
+            del self._vips[address]
+        self._vips.update(new)
         return frozenset((address, gone) for address in wanted for gone in before[address] - self.destinations(address))
 
     def _ordered(self, vip: Vip) -> list[IPv4Address]:
@@ -125,8 +122,3 @@ class VipTable:
         new = sorted(vip.members.difference(current))
         self._rng.shuffle(new)
         return renumber(current, vip.members, new)
-
-    def remove(self) -> None:
-        """Delete the table, if it exists."""
-        delete_table(self._sock, TABLE)
-        self._vips, self._ports, self._is_known = {}, {}, False

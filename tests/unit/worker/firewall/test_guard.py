@@ -6,6 +6,7 @@ import asyncio
 import socket
 
 import pytest
+from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.networking.endpoints import (
@@ -37,7 +38,7 @@ class RecordingGuard(PortGuard):
         super().__init__("key", directory / "guarded", saved, lambda: tasks, recovered, FakeClock(), passes_ufw=True)
         self.plan, self.is_broken = GuardPlan(), False
 
-    def _install(self, plan, installed, ports, *, verify):
+    def _install(self, plan, *, verify):
         if self.is_broken:
             raise precondition("no nf_tables")
         self.plan = plan
@@ -59,6 +60,26 @@ async def test_a_host_mode_port_stays_closed_until_its_task_has_stopped(tmp_path
     tasks.clear()
     await guard.enforce()
     assert guard.plan == GuardPlan()
+
+
+async def test_a_host_mode_port_stays_closed_after_it_has_changed_and_the_worker_has_restarted(tmp_path):
+    await RecordingGuard(tmp_path, [CONTAINER]).before_start(CONTAINER)
+    guard = RecordingGuard(tmp_path, [CONTAINER])
+    guard.apply_update(EndpointsUpdate(2, services=(replace(ADMIN, ports=(replace(ADMIN.ports[0], published=82),)),)))
+    await guard.enforce()
+    assert [group.ports for group in guard.plan.restricted] == [{(Transport.TCP, 81)}]
+
+
+async def test_a_task_that_starts_before_its_endpoints_arrive_has_its_own_list(tmp_path):
+    task = CONTAINER._replace(service_id="new", declared=ADMIN.ports)
+    guard = RecordingGuard(tmp_path, [task])
+    await guard.before_start(task)
+    assert [group.ports for group in guard.plan.restricted] == [{(Transport.TCP, 81)}]
+    opened = ServiceEndpoint("new", "admin", ports=(replace(ADMIN.ports[0], allow=("any",)),))
+    for update in (EndpointsUpdate(2, services=(opened,)), EndpointsUpdate(3, removed_services=("new",))):
+        guard.apply_update(update)
+        await guard.enforce()
+        assert guard.plan == GuardPlan()
 
 
 async def test_a_task_does_not_start_if_its_restricted_port_would_be_open(tmp_path):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from ipaddress import ip_address
 
+import msgspec
 import pytest
 
 from swarmpy.model.networking.endpoints import (
@@ -17,7 +18,7 @@ from swarmpy.model.networking.endpoints import (
 )
 from swarmpy.model.networking.port_sources import CLOSED_BY_DEFAULT
 from swarmpy.util.addresses import PUBLIC_CLIENT_TOS
-from swarmpy.worker.dataplane.port_access import NodeRows, admits, port_name
+from swarmpy.worker.dataplane.port_access import GuardRecord, NodeRows, admits, port_name
 from swarmpy.worker.dataplane.proxy.pool import client_tos
 from swarmpy.worker.firewall import guard_plan, plan
 from swarmpy.worker.firewall.guard_plan import LocalTask
@@ -88,7 +89,7 @@ def test_a_port_that_another_program_holds_is_left_to_the_load_balancer():
 def test_a_host_mode_port_is_guarded_under_the_number_that_its_task_has():
     services = {"s": ServiceEndpoint("s", "db", ports=(ServicePort(5432, mode=PublishMode.HOST),))}
     task = LocalTask("t", "s", (HostPort(5432, 20001), HostPort(5432, 20002, address="0.0.0.0")))
-    assert [port.published for port in guard_plan.host_mode_ports(services, task).values()] == [20002]
+    assert [port.published for port in guard_plan.host_mode_ports(services, task)] == [20002]
 
 
 def test_only_the_unpublished_ports_of_plain_processes_are_private():
@@ -98,16 +99,22 @@ def test_only_the_unpublished_ports_of_plain_processes_are_private():
     assert {number for _, number in guard_plan.process_ports(services, tasks)} == {20001, 82}
 
 
-def test_the_load_balancer_checks_clients_until_nftables_does(tmp_path):
+def test_the_load_balancer_checks_clients_whatever_nftables_does(tmp_path):
     rows, record = NodeRows(), tmp_path / "guarded"
     rows.apply(EndpointsUpdate(1, complete=True, nodes=(NodeAddress("n", "10.253.0.1", public_addresses=(OFFICE,)),)))
     restored = NodeRows()
     restored.apply(rows.added_to(EndpointsUpdate(1, complete=True)))
     assert [admits(restored, record, CLOSED, client) for client in CLIENTS] == [True, False, True, True]
     assert not admits(restored, record, CLOSED, "2001:db8::9")
-    record.write_text(port_name(CLOSED))
-    assert admits(restored, record, CLOSED, STRANGER)
+    record.write_text(":5432/TCP")  # as 0.9.0 wrote it
+    assert not admits(restored, record, CLOSED, STRANGER)
+    on_host = ServicePort(81, 81, mode=PublishMode.HOST, allow=("any",))
+    assert admits(restored, record, on_host, STRANGER)
+    sources = {port_name(CLOSED): (f"{STRANGER}/32",), port_name(on_host): ("private",)}
+    record.write_bytes(msgspec.json.encode(GuardRecord(("lo\0",), sources)))
+    assert [admits(restored, record, CLOSED, client) for client in (STRANGER, "203.0.113.10")] == [True, False]
     assert not admits(restored, record, ServicePort(6379, 6379, allow=CLOSED_BY_DEFAULT), STRANGER)
+    assert not admits(restored, record, on_host, STRANGER)
 
 
 def test_only_public_clients_are_marked():

@@ -58,12 +58,11 @@ def test_a_rule_as_bytes() -> None:
 
 def test_unset_attributes_are_omitted() -> None:
     assert parse(DestinationNat().attributes()).keys() == {1, 2, 3}
-    assert parse(DestinationNat(1, 9, flags=8).attributes()).keys() == {1, 2, 3, 5, 7}
+    assert parse(DestinationNat(1, 9).attributes()).keys() == {1, 2, 3, 5}
     assert parse(LoadConntrackField(ConntrackKey.STATE).attributes()).keys() == {1, 2}
     assert [
         number(parse(LoadConntrackField(ConntrackKey.STATE, original=way).attributes())[3]) for way in (True, False)
     ] == [0, 1]
-    assert parse(Masquerade(flags=4).attributes()).keys() == {1}
 
 
 def test_rule_position_flags() -> None:
@@ -88,9 +87,9 @@ def test_set_flags_and_key_lengths() -> None:
         ),
     )
     batch.add_set("t", NftSet("verdicts", (NftSetField.ADDRESS,), verdict=True))
-    batch.add_set("t", NftSet("ranges", (NftSetField.ADDRESS,), interval=True))
+    batch.add_set("t", NftSet("expiring", (NftSetField.ADDRESS,), lasting_ms=1))
     rows = [parse(request.payload) for request in batch.requests]
-    assert [number(row[3]) for row in rows] == [0, 8, 8, 4]
+    assert [number(row[3]) for row in rows] == [0, 8, 8, 16]
     assert [number(row[5]) for row in rows] == [16, 12, 4, 4]
     assert number(rows[1][7]) == 8
     assert number(rows[2][6]) == 0xFFFFFF00

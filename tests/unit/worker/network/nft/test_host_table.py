@@ -6,6 +6,7 @@ from ipaddress import IPv4Address, IPv4Network
 import pytest
 
 from swarmpy.errors import Code, SwarmError
+from swarmpy.worker.machine.netfilter.expressions import interface
 from swarmpy.worker.network.nft.host_rules import (
     HAIRPIN_SET,
     INTERNAL_ONLY_SET,
@@ -96,7 +97,9 @@ def test_rejected_change_keeps_the_previous_state(kernel: FakeNetfilter) -> None
 def test_a_table_for_other_links_is_replaced_in_one_step(kernel: FakeNetfilter) -> None:
     made(kernel).change(add=[WEB, DNS])
     before = len(kernel.batches)
-    after = made(kernel, EgressConfig("spabcdef", IPv4Network("172.19.0.0/20")))
+    after = HostNftTable(kernel, "abcdef012345", EgressConfig("spabcdef", IPv4Network("172.19.0.0/20")))
+    after.sync([WEB, DNS])
+    after.ensure()
     assert len(kernel.batches) == before + 1
     assert after.publications == {WEB, DNS}
     assert counts(kernel) == (1, 1, 1)
@@ -121,14 +124,14 @@ def test_external_changes_are_reverted(kernel: FakeNetfilter) -> None:
     table.change(add=[WEB, DNS])
     kernel.tables.clear()
     table.ensure()
-    assert table.publications == made(kernel).publications == {WEB, DNS}
+    assert (table.publications, counts(kernel)) == ({WEB, DNS}, (1, 1, 1))
     rules = len(kernel.tables[table.name].chains["raw"])
     kernel.tables[table.name].chains["raw"].clear()
     table.ensure()
     assert len(kernel.tables[table.name].chains["raw"]) == rules
     kernel.tables.clear()
     table.change(remove=[WEB])
-    assert table.publications == made(kernel).publications == {DNS}
+    assert (table.publications, counts(kernel)) == ({DNS}, (0, 1, 1))
 
 
 def test_private_ports_admit_only_nodes_once_they_are_known(kernel: FakeNetfilter) -> None:
@@ -148,24 +151,20 @@ def test_private_ports_admit_only_nodes_once_they_are_known(kernel: FakeNetfilte
     assert len(kernel.tables[table.name].chains["entrance"]) == rules
 
 
-def test_membership_sets_are_adopted_and_restored(kernel: FakeNetfilter) -> None:
+def test_membership_sets_are_restored(kernel: FakeNetfilter) -> None:
     table = made(kernel)
     table.change(add=[WEB, INNER])
     table.set_nodes([NODE, OTHER_NODE])
-    table.set_internal_only(LINK, enclosed=True)
-    table.set_internal_only(OTHER_LINK, enclosed=True)
-    table.set_internal_only(LINK, enclosed=False)
-    before = len(kernel.batches)
-    after = made(kernel)
-    assert after.publications == {WEB, INNER}
-    assert len(kernel.batches) == before + 1, "a new process replaces the table in one step"
+    table.set_task(LINK, {INTERNAL_ONLY_SET: [interface(LINK)]})
+    table.set_task(OTHER_LINK, {INTERNAL_ONLY_SET: [interface(OTHER_LINK)]})
+    table.set_task(LINK, {})
     kernel.tables.clear()
-    after.ensure()
+    table.ensure()
     sets = kernel.tables[table.name].sets
     assert set(sets[NODES]) == {NODE.packed, OTHER_NODE.packed}
     assert set(sets[INTERNAL_ONLY_SET]) == {OTHER_LINK.encode() + b"\0"}
     kernel.tables.clear()
-    after.set_internal_only(OTHER_LINK, enclosed=False)
+    table.set_task(OTHER_LINK, {})
     assert not kernel.tables[table.name].sets[INTERNAL_ONLY_SET]
 
 
@@ -184,12 +183,3 @@ def test_host_that_becomes_a_router_forwards_other_traffic(kernel: FakeNetfilter
     table.links = LINKS
     table.ensure()
     assert len(kernel.tables[table.name].chains["forward"]) == rules - 1
-
-
-def test_a_removed_table_stays_removed(kernel: FakeNetfilter) -> None:
-    table = made(kernel)
-    table.change(add=[WEB])
-    table.remove()
-    assert kernel.tables == {}
-    table.ensure()
-    assert table.publications == frozenset()

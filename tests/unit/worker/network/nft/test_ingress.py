@@ -101,4 +101,4 @@ def test_loopback_traffic_skips_dnat_unless_the_node_is_on_loopback(kernel: Fake
     before = [len(kernel.tables[NAME].chains[name]) for name in ("prerouting", "output")]
     IngressNftTable(kernel, "abcdef012345", IPv4Address("127.0.0.2")).sync({})
     after = [len(kernel.tables[NAME].chains[name]) for name in ("prerouting", "output")]
-    assert (before, after) == ([3, 5], [3, 4])
+    assert (before, after) == ([4, 5], [4, 4])
