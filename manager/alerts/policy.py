@@ -45,6 +45,7 @@ ALERT_AFTER_S: Final[Mapping[str, float]] = {
     Condition.DNS_PROVIDER_FAILED: 600.0,  # a short outage delays no renewal
     Condition.ROUTES_UNSERVED: 60.0,
     Condition.ROUTES_FAILING: 60.0,
+    Condition.ROUTE_BYPASSED: 0.0,
     Condition.USER_PORT_FAILED: 60.0,
     Condition.NODE_OUTDATED: 60.0,
     Condition.FIREWALL_BLOCKS_TASK_TRAFFIC: 60.0,

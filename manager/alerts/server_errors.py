@@ -16,6 +16,7 @@ from swarmpy.manager.store.tables import RELEASE_WATCHES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.networking.endpoints import AppProtocol
+from swarmpy.model.networking.route import spread_maintenance
 from swarmpy.model.workload.release_watch import ErrorLimit, ReleaseWatch
 from swarmpy.model.workload.service import Service
 from swarmpy.util.units import format_rounded_percentage
@@ -51,7 +52,7 @@ def served_addresses(service: Service) -> set[str]:
     """Return the addresses of the service's routes that are meant to work, and `PORTS` if it has an HTTP port."""
     if not (service.spec.mode.replicas or service.spec.mode.kind.is_global):
         return set()
-    served = {route.address for route in service.spec.routes if not route.maintenance}
+    served = {route.address for route in spread_maintenance(service.spec.routes) if not route.maintenance}
     return served | {PORTS} if _http_ports(service) else served
 
 

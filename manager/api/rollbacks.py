@@ -44,7 +44,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome
-from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.deploys.restrictions import describe_unpublished, keep_restrictions
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.service import Service
@@ -263,9 +263,10 @@ def _recreate(
 ) -> StackRollbackStep:
     if reason := reason_to_stay_removed(tx, record):
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
-    spec = recreated_spec(tx, record)
-    spec = keep_restrictions(with_routes_taken_back(tx, replace(spec, routes=()), spec, sub_paths), spec)
+    earlier = recreated_spec(tx, record)
+    spec = keep_restrictions(with_routes_taken_back(tx, replace(earlier, routes=()), earlier, sub_paths), earlier)
     _, warnings = create_service(tx, service_id, spec, WriteOptions(record.before_auth, take_routes=True), now_s)
+    warnings += describe_unpublished(earlier, spec)
     return StackRollbackStep(service_id=service_id, name=record.name, warnings=tuple(warnings), is_recreated=True)
 
 
@@ -277,6 +278,7 @@ def _undo(tx: Transaction, record: DeployRecord, sub_paths: SubPaths, now_s: flo
     spec = _spec_before_deploy(tx, record, service)
     restored = restore_spec(tx, service, spec, now_s, sub_paths=sub_paths)
     warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
+    warnings += tuple(text for text in describe_unpublished(spec, restored.spec) if text not in warnings)
     point = latest_point(tx, record.stack)
     if point is not None and record.name in point.updated and has_new_image_for_data(spec, service.spec):
         command = f"swarmpy stack rollback --with-data {record.stack}"

@@ -87,7 +87,8 @@ def with_routes_taken_back(
     taken = [routes[address] for address in sorted(wanted & routes.keys())]
     sub_paths = {**_sub_paths_of_others(view, stack, restored), **(sub_paths or {})}
     taken += (route for address in sorted(wanted) for route in sub_paths.get(address, ()))
-    return replace(present, routes=(*present.routes, *taken))
+    # These routes do not lead to this service yet, so its ports must not count as their existing open twins.
+    return replace(present, routes=(*present.routes, *(replace(route, port=0) for route in taken)))
 
 
 def _addresses(spec: ServiceSpec) -> set[str]:

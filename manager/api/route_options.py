@@ -1,4 +1,4 @@
-"""Checks of the options of routes against the rest of the cluster: auth services, pages and the swarm's limits.
+"""Checks of the options of routes against the rest of the cluster: auth services, pages, ports and the swarm's limits.
 
 A rollback is not checked. A route without its auth service admits no one, and one without its page shows the default.
 """
@@ -12,8 +12,11 @@ from swarmpy.errors import Problem, invalid, precondition
 from swarmpy.manager.access.visibility import may_see, unfiltered
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.route_limits import limit_problems
+from swarmpy.manager.policy.port_access import twin_fix
 from swarmpy.manager.policy.routes import all_routes, find_auth_service, find_page
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.model import features
+from swarmpy.model.deploys.restrictions import new_open_twins
 from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.validate.route_options import page_problem
@@ -34,6 +37,13 @@ def option_conflicts(
     Args:
         in_deploy: the stack's own services and configs may not exist yet. The client has checked them in the file.
     """
+    if cluster_level(view) > features.LAST_LEVEL:  # COMPAT(0.11.0)
+        for port, route in new_open_twins(before, spec).items():
+            problem = (
+                f"port {port.published or port.target} would let anyone bypass the restricted route {route.address}"
+            )
+            fix = twin_fix(spec, port, has_file=in_deploy)
+            yield Problem(f"endpoint.ports[{spec.endpoint.ports.index(port)}]", f"{problem}: {fix}")
     if not spec.routes or (before is not None and before.routes == spec.routes):
         return
     view, stored = unfiltered(view), before.routes if before else ()

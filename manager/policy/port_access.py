@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.remedies import allow_port, publish_options
+from swarmpy.manager.policy.remedies import allow_port, publish_options, publish_value
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.deploys.port_rules import (
     database_ports,
@@ -19,6 +19,7 @@ from swarmpy.model.deploys.port_rules import (
     rules_after_write,
 )
 from swarmpy.model.networking.endpoints import PublishMode
+from swarmpy.model.networking.port_sources import ANY, PRIVATE
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.workload.service import Service
 from swarmpy.util.addresses import PUBLIC_CLIENT_ADDRESS
@@ -47,6 +48,16 @@ def allow_edit(spec: ServiceSpec, port: PortSpec, source: str, *, has_file: bool
     options = {"target": port.target, **publish_options(port)}  # stack files name the target first
     entry = ", ".join(f"{_STACK_KEYS.get(option, option)}: {value}" for option, value in options.items())
     return f"write its entry in `ports` as `{{{entry}, x-allow: [{source}]}}`"
+
+
+def twin_fix(spec: ServiceSpec, port: PortSpec, *, has_file: bool) -> str:
+    """Return the edits with which a write would not make a port an open twin of a restricted route."""
+    edit = (
+        allow_edit(spec, port, PRIVATE, has_file=True)
+        if has_file
+        else f"publish it as `{publish_value(port, PRIVATE)}`"
+    )
+    return f"remove the port, which the route does not need, or {edit}. With `{ANY}` for `{PRIVATE}`, it stays open"
 
 
 def port_notes(service: Service | None, spec: ServiceSpec, *, has_file: bool = False) -> Iterator[str]:

@@ -29,7 +29,7 @@ from swarmpy.model.networking.endpoints import (
     TargetPort,
     Transport,
 )
-from swarmpy.model.networking.route import RouteSpec, TlsMode
+from swarmpy.model.networking.route import RouteSpec, TlsMode, spread_maintenance
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS, split_header
 from swarmpy.model.reports.urls import NON_HTTP_PORTS, is_web_port
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -167,9 +167,10 @@ def entry_point_requests(spec: ServiceSpec) -> dict[str, SmokeTest]:
 
     The caller must send a request only if its `is_http` is set.
     """
-    tests = {f"route {route.address}": route_request(route) for route in spec.routes if not route.maintenance}
-    for route in spec.routes:  # no task would get this request through the route, so its response proves nothing
-        if not route.maintenance and (route.forward_auth or route.redirect_for(route.path)):
+    routes = [route for route in spread_maintenance(spec.routes) if not route.maintenance]
+    tests = {f"route {route.address}": route_request(route) for route in routes}
+    for route in routes:  # no task would get this request through the route, so its response proves nothing
+        if route.forward_auth or route.redirect_for(route.path):
             tests[f"route {route.address}"] = replace(route_request(route), is_http=False)
     for port in spec.endpoint.ports:
         if port.publish and port.transport is Transport.TCP:

@@ -44,11 +44,14 @@ def publish_options(port: ServicePort) -> dict[str, object]:
     return {key: value for key, value in options.items() if value}
 
 
+def publish_value(port: ServicePort, source: str) -> str:
+    return ",".join(f"{key}={value}" for key, value in (publish_options(port) | {"allow": source}).items())
+
+
 def allow_port(service_name: str, port: ServicePort, source: str) -> Remedy:
     """Return the command that gives a published TCP port an `allow` list, and keeps the port's other options."""
-    value = ",".join(f"{key}={value}" for key, value in (publish_options(port) | {"allow": source}).items())
     description = f"allow {source} clients on port {port.published or port.target}"
-    return Remedy(("service", "update", "--publish-add", value, service_name), description)
+    return Remedy(("service", "update", "--publish-add", publish_value(port, source), service_name), description)
 
 
 def activate_node(view: StoreView, node: Node) -> Remedy:

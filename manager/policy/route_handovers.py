@@ -28,7 +28,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.restrictions import with_restrictions_of
 from swarmpy.model.deploys.stack_deploy import DeployResult
-from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route import RouteSpec, spread_maintenance
 from swarmpy.model.networking.route_handover import RouteHandover
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.route_claims import claims_of_others
@@ -86,7 +86,9 @@ def outgoing_routes(view: StoreView, service_id: str, spec: ServiceSpec | None =
         return []
     stored = view.find(SERVICES, "stack", row.stack)
     services = (replace(service, spec=spec) if spec and service.id == service_id else service for service in stored)
-    owners = {route.address: (service, route) for service in services for route in service.spec.routes}
+    owners = {
+        route.address: (service, route) for service in services for route in spread_maintenance(service.spec.routes)
+    }
     latest = next(iter(stack_deploys(view, row.stack)), None)
     may_get_owner = latest is not None and latest.result is not DeployResult.SUCCEEDED
     found = (OutgoingRoute(route, owners.get(route.address)) for route in row.routes)
@@ -132,7 +134,12 @@ def ports_to_keep(view: StoreView, service: Service, spec: ServiceSpec) -> tuple
 
 def served_routes(view: StoreView) -> list[ServedRoute]:
     """Return every route with the service that gets its requests now."""
-    served = {route.address: ServedRoute(service.id, service.name, route) for service, route in all_routes(view)}
+    served = {
+        route.address: ServedRoute(service.id, service.name, route)
+        for service in view.all(SERVICES)
+        if service.spec.routes
+        for route in spread_maintenance(service.spec.routes)
+    }
     for stand_in in _stand_ins(view):
         served[stand_in.spec.address] = stand_in
     return list(served.values())

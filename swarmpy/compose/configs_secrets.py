@@ -27,7 +27,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceS
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 from swarmpy.model.validate.route_options import page_problem
 from swarmpy.parsing.data import read_data_file
-from swarmpy.parsing.file_references import parse_mode
+from swarmpy.parsing.file_references import build_file_reference, parse_mode
 
 Keys = dict[str, YamlNode]
 
@@ -200,7 +200,7 @@ def _parse_reference(node: YamlNode) -> FileReference:
     given: dict[str, Any] = {n: values.text(keys[n]) for n in ("source", "target", "uid", "gid") if n in keys}
     if "mode" in keys:
         given["mode"] = _parse_mode(keys["mode"])
-    return FileReference(**given)
+    return build_file_reference(given)
 
 
 def _parse_mode(node: YamlNode) -> int:

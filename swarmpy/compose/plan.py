@@ -12,6 +12,7 @@ from typing import Final
 import msgspec
 
 from swarmpy.compose.diff.equivalence import are_equivalent
+from swarmpy.compose.file_owners import keep_file_owners
 from swarmpy.compose.order import StackService, find_cycle, sort_by_dependencies
 from swarmpy.model.deploys.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.networking.endpoints import published_ports_conflict
@@ -168,7 +169,7 @@ def plan_service(spec: ServiceSpec, service: Service | None, tasks: Collection[T
         return DeployStep(DeployAction.CREATE, spec.name, spec=spec)
     # Keep the force_update counter, so that an earlier `update --force` does not count as a change.
     task = msgspec.structs.replace(spec.task, force_update=service.spec.task.force_update)
-    spec = msgspec.structs.replace(spec, task=task)
+    spec = keep_file_owners(msgspec.structs.replace(spec, task=task), service.spec)
     if _only_changes_defaults(spec, service):
         return DeployStep(DeployAction.KEEP, spec.name, service, spec)
     if not are_equivalent(spec, service.spec):

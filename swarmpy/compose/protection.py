@@ -8,6 +8,7 @@ from collections.abc import Iterable
 from msgspec.structs import replace
 
 from swarmpy.compose.convert import ConvertedStack
+from swarmpy.compose.file_owners import owner_notes
 from swarmpy.compose.order import StackService
 from swarmpy.compose.service.container import child_mapping
 from swarmpy.errors import precondition
@@ -31,6 +32,7 @@ def keep_protection(stack: ConvertedStack, existing: Iterable[Service]) -> tuple
     for service in stack.services:
         spec = service.spec
         if (before := deployed.get(spec.name)) is not None:
+            notes += owner_notes(spec, before)
             if _keeps_backups(service, before):
                 spec = replace(spec, backup=before.backup)
                 _check_fit(spec)

@@ -8,7 +8,8 @@ from typing import Final, NamedTuple
 
 from swarmpy.compose.diagnostics import StackDiagnostic
 from swarmpy.compose.warning_format import join_words
-from swarmpy.model.deploys.restrictions import RESTRICTIONS
+from swarmpy.model.deploys.restrictions import RESTRICTIONS, inherited_sources, option_name
+from swarmpy.model.networking.port_sources import is_restricted
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import ModeKind, enum_name
@@ -18,14 +19,14 @@ _MAX_PORTS: Final = 5
 
 
 class Removal(NamedTuple):
-    """What one service loses. `settings` has phrases for its routes, restrictions and backups."""
+    """What one service loses. `settings` has phrases for its routes and backups, and `ports` for its ports."""
 
     service: str
     settings: Sequence[str]
     ports: Sequence[str]
 
     def __str__(self) -> str:
-        ports = [f"port {port}" for port in self.ports]
+        ports = list(self.ports)
         if len(ports) > _MAX_PORTS:
             ports[_MAX_PORTS - 1 :] = [f"{len(ports) - _MAX_PORTS + 1} more ports"]
         return f"{join_words([*self.settings, *ports])} of {self.service}"
@@ -44,7 +45,8 @@ def find_removals(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec
             sources = {record.source for record in mounts_of(spec.task).backed_up}
             if not sources or not sources <= saved:
                 settings.append("the backup schedule")
-        if (lost_ports := _lost_ports(spec, ports)) or settings:
+        lost_ports = [*_lost_lists(spec, after.get(spec.name, spec)), *_lost_ports(spec, ports)]
+        if lost_ports or settings:
             found.append(Removal(spec.name, settings, lost_ports))
     return found
 
@@ -74,12 +76,19 @@ def _lost_routes(spec: ServiceSpec, remaining: Mapping[str, RouteSpec]) -> Itera
             continue
         for field in RESTRICTIONS:
             if getattr(route, field) and not getattr(successor, field):
-                yield f"`{field.removesuffix('_s').replace('_', '-')}` from route {route.address}"
+                yield f"`{option_name(field)}` from route {route.address}"
+
+
+def _lost_lists(spec: ServiceSpec, desired: ServiceSpec) -> Iterator[str]:
+    ports = desired.endpoint.ports
+    for port, allow in zip(ports, inherited_sources(spec.endpoint.ports, ports), strict=True):
+        if is_restricted(allow) and not port.allow:
+            yield f"`x-allow` from port {port.published or port.target}"
 
 
 def _lost_ports(spec: ServiceSpec, remaining: Collection[str]) -> list[str]:
     lost = (port for port in spec.endpoint.ports if port.publish and _port_key(spec, port) not in remaining)
-    return [f"{port.published or port.target}/{enum_name(port.transport)}" for port in lost]
+    return [f"port {port.published or port.target}/{enum_name(port.transport)}" for port in lost]
 
 
 def _port_key(spec: ServiceSpec, port: PortSpec) -> str:

@@ -232,6 +232,7 @@ def _check_tasks(route: RouteStatus) -> Check:
     spec, service = route.spec, route.service_name
     if spec.maintenance:
         fix = f"run `swarmpy service update --route-add {spec.address}:{spec.port},maintenance=false {service}`"
+        fix += "" if spec.path == "/" else ", or the same for the route above it that has `maintenance`"
         return Check(Outcome.WARNING, "Route", f"{spec.address} shows the maintenance page", fix)
     if route.auth_problem:
         problem, _, fix = route.auth_problem.partition(": ")

@@ -15,6 +15,7 @@ from swarmpy.docker_json.fields import JsonObject
 from swarmpy.docker_json.fragments import INTERNAL_PUBLISH_MODE, Document
 from swarmpy.docker_json.privileges import merge_privileges, privileges_document
 from swarmpy.model.allowlist.changes import with_fields
+from swarmpy.model.deploys.restrictions import keep_sources
 from swarmpy.model.networking.endpoints import AppProtocol, Transport
 from swarmpy.model.spec.fields import fields_by_path, fields_of
 from swarmpy.model.spec.service_spec import (
@@ -209,7 +210,7 @@ def _merge_endpoint(requested: EndpointSpec, before: EndpointSpec, body: JsonObj
         for index, port in enumerate(before.ports):
             if not port.publish:
                 ports.insert(index, port)
-    return replace(requested, ports=deduplicate_ports(ports))
+    return replace(requested, ports=keep_sources(before.ports, deduplicate_ports(ports)))
 
 
 def _merge_ports(requested: Iterable[PortSpec], previous: list[PortSpec]) -> list[PortSpec]:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+import stat
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
+
+from msgspec.structs import replace
 
 from swarmpy.errors import invalid
 from swarmpy.model.spec.payloads import target_path
 from swarmpy.model.spec.secret_variables import variable_reference
-from swarmpy.model.spec.service_spec import FileReference
+from swarmpy.model.spec.service_spec import EXPLICIT_ROOT, FileReference
 from swarmpy.parsing.pairs import split_csv
 
 _FIELDS: Final = {"src": "source", **{name: name for name in ("source", "target", "uid", "gid", "mode", "env")}}
@@ -33,10 +36,17 @@ def parse_file_reference(text: str) -> FileReference:
     if not found.get("source"):
         raise invalid("the secret or config has no source: add source=NAME")
     if "env" not in found:
-        return FileReference(**found)
+        return build_file_reference(found)
     if others := sorted(found.keys() - {"source", "env"}):
         raise invalid(f"{others[0]}= is for files, and env= sets a variable: to get both, give the secret twice")
     return variable_reference(found["source"], found["env"])
+
+
+def build_file_reference(given: Mapping[str, Any]) -> FileReference:
+    """Return the reference with the fields that a user has given. Root as its owner is marked where that matters."""
+    reference = FileReference(**given)
+    names_root = not given.keys().isdisjoint(("uid", "gid")) and reference.uid == reference.gid == "0"
+    return replace(reference, uid=EXPLICIT_ROOT) if names_root and not reference.mode & stat.S_IROTH else reference
 
 
 def parse_mode(text: str) -> int:

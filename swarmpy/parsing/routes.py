@@ -131,16 +131,20 @@ def parse_option(name: str, texts: Sequence[str]) -> RouteFields:
     return _OPTIONS[name](texts)
 
 
+def split_options(text: str) -> list[str]:
+    """Return the options that follow the first comma of a route, without their quotes."""
+    return [quoted.replace('""', '"') or plain for quoted, plain in _OPTION.findall(text)]
+
+
 def parse_route(text: str) -> RouteFields:
     """Parse a route into the fields that it sets, which always include `host`, `path` and `port`."""
     first = text.partition(",")[0]
-    options = [quoted.replace('""', '"') or plain for quoted, plain in _OPTION.findall(text, len(first))]
     address, _, port = first.rpartition(":")
     if not address or not units.is_whole_number(port):
         raise invalid("use HOST[/PATH]:PORT with the port that the tasks listen on, such as shop.example.com/api:8000")
     host, path = parse_address(address)
     values: dict[str, list[str]] = {}
-    for option in options:
+    for option in split_options(text):
         name, equals, value = option.partition("=")
         if not equals and name in _OPTIONS and name not in _SWITCHES:
             raise invalid(f"the option {name} needs a value: use {name}=VALUE")
@@ -198,10 +202,10 @@ def format_options(route: RouteSpec) -> list[str]:
         route.forward_auth and f"forward-auth={route.forward_auth}",
         *(f"auth-header={name}" for name in route.auth_headers),
     )
-    return [_quote(str(option)) for option in options if option]
+    return [quote_option(str(option)) for option in options if option]
 
 
-def _quote(option: str) -> str:
+def quote_option(option: str) -> str:
     return '"{}"'.format(option.replace('"', '""')) if "," in option else option
 
 

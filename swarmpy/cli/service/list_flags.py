@@ -15,6 +15,7 @@ from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues
 from swarmpy.errors import invalid
 from swarmpy.model.cluster.constraints import normalize_constraint
+from swarmpy.model.deploys.restrictions import keep_sources
 from swarmpy.model.networking.endpoints import Transport, addresses_conflict
 from swarmpy.model.spec.kernel import capability_name
 from swarmpy.model.spec.payloads import CONFIGS_DIR, SECRETS_DIR
@@ -275,13 +276,8 @@ def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, rem
             (*flags.parse_items(f"publish{added}", parse_publish), *flags.parse_items(f"expose{added}", parse_expose))
         )
     )
-    new = tuple(_with_sources(port, ports) for port in new)
-    return deduplicate_ports((*(old for old in ports if not any(_ports_conflict(old, port) for port in new)), *new))
-
-
-def _with_sources(port: PortSpec, current: Iterable[PortSpec]) -> PortSpec:
-    lists = (old.allow for old in current if old.allow and _ports_conflict(old, port))
-    return msgspec.structs.replace(port, allow=port.allow or next(lists, ()))
+    kept = (old for old in ports if not any(_ports_conflict(old, port) for port in new))
+    return keep_sources(ports, deduplicate_ports((*kept, *new)))
 
 
 def _is_target(port: PortSpec, target: int, transport: Transport, *, publish: bool) -> bool:

@@ -2,17 +2,18 @@
 
 Mappings merge by key, scalars are replaced, and lists are appended without duplicates. Short syntax is expanded first.
 The tables in this module list the exceptions by key path, with `*` for a user-defined name. `!override` replaces a
-whole value and `!reset` removes it.
+whole value and `!reset` removes it. A port or a route that replaces an earlier one keeps that one's restrictions.
 """
 
 from __future__ import annotations
 
 import posixpath
 from collections import defaultdict
-from collections.abc import Callable, Mapping
-from functools import reduce
+from collections.abc import Callable, Iterator, Mapping
+from functools import partial, reduce
 from typing import Any, Final
 
+from swarmpy.compose.files.restrictions import PORT_RESTRICTIONS, ROUTE_RESTRICTIONS, inherit_restrictions
 from swarmpy.compose.files.tree import RESET, YamlNode, describe_type
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.networking.endpoints import Transport, addresses_conflict
@@ -43,6 +44,7 @@ _REPLACED_PATHS: Final = frozenset(
     }
 )
 
+_RESTRICTIONS: Final = {"services.*.ports": PORT_RESTRICTIONS, "services.*.x-swarmpy.routes": ROUTE_RESTRICTIONS}
 _PORT_OPTIONS: Final = ("mode", "name", "proxy-protocol", "allow")
 
 
@@ -77,8 +79,11 @@ def _merge(base: YamlNode, other: YamlNode, key: str, path: str) -> YamlNode:
                 merged[name] = _merge(merged[name], node, name, child_path) if name in merged else node
             return YamlNode(merged, other.location)
         case list(), list():
-            earlier = _without_republished(base.value, other.value) if path == "services.*.ports" else base.value
-            return YamlNode(_append(earlier, other.value, _MERGE_KEYS.get(path, repr)), other.location)
+            earlier, later = base.value, other.value
+            if path == "services.*.ports":
+                later = list(_with_earlier_sources(earlier, later))
+                earlier = _without_republished(earlier, later)
+            return YamlNode(_append(earlier, later, path), other.location)
         case dict() | list(), _:
             raise _type_mismatch_error(base, other, key)
         case _, dict() | list():
@@ -162,9 +167,12 @@ _LONG_SYNTAX: Final[Mapping[str, Callable[[YamlNode], YamlNode]]] = {
 }
 
 
-def _append(base: list[YamlNode], other: list[YamlNode], identity: MergeKey) -> list[YamlNode]:
-    items = {identity(node.to_python()): node for node in base}
-    items.update({identity(node.to_python()): node for node in other})
+def _append(base: list[YamlNode], other: list[YamlNode], path: str) -> list[YamlNode]:
+    identity, restrictions = _MERGE_KEYS.get(path, repr), _RESTRICTIONS.get(path)
+    items: dict[Any, YamlNode] = {}
+    for node in (*base, *other):
+        key = identity(node.to_python())
+        items[key] = inherit_restrictions(node, items[key], restrictions) if restrictions and key in items else node
     return list(items.values())
 
 
@@ -186,22 +194,37 @@ def _port_key(value: Any) -> Any:
 
 def _without_republished(earlier: list[YamlNode], later: list[YamlNode]) -> list[YamlNode]:
     """Return the earlier ports without those that a later item publishes again; a range is split if needed."""
-    same = {_port_key(item.to_python()) for item in later}
-    taken: dict[tuple[int, Transport], set[str]] = {}
-    for port in (port for item in later for port in _published(item)):
-        taken.setdefault((port.published, port.transport), set()).add(port.address)
+    same, find_items = {_port_key(item.to_python()) for item in later}, _port_index(later)
     found = []
     for item in earlier:
         ports = () if _port_key(item.to_python()) in same else _published(item)
-        kept = [
-            port
-            for port in ports
-            if not any(
-                addresses_conflict(port.address, address) for address in taken.get((port.published, port.transport), ())
-            )
-        ]
+        kept = [port for port in ports if not find_items(port)]
         found += [item] if len(kept) == len(ports) else [_single_port(item, port) for port in kept]
     return found
+
+
+def _with_earlier_sources(earlier: list[YamlNode], later: list[YamlNode]) -> Iterator[YamlNode]:
+    """Yield the later ports, with the `allow` lists of those that they publish again; a range is split if needed."""
+    same, find_items = {_port_key(item.to_python()) for item in earlier}, _port_index(earlier)
+    inherit = partial(inherit_restrictions, keys=PORT_RESTRICTIONS)
+    for item in later:
+        ports = () if _port_key(item.to_python()) in same else _published(item)  # `_append` handles equal keys
+        singles = {port: _single_port(item, port) for port in ports}
+        restricted = [reduce(inherit, find_items(port), single) for port, single in singles.items()]
+        yield from [item] if restricted == list(singles.values()) else restricted
+
+
+def _port_index(items: list[YamlNode]) -> Callable[[PortSpec], list[YamlNode]]:
+    """Return a function that finds the items which publish the same port as its argument."""
+    taken: defaultdict[tuple[int, Transport], dict[str, YamlNode]] = defaultdict(dict)
+    for item in items:
+        for port in _published(item):
+            taken[port.published, port.transport][port.address] = item
+    return lambda port: [
+        item
+        for address, item in taken[port.published, port.transport].items()
+        if addresses_conflict(port.address, address)
+    ]
 
 
 def _published(item: YamlNode) -> tuple[PortSpec, ...]:

@@ -62,6 +62,7 @@ class Condition(enum.StrEnum):
     DNS_PROVIDER_FAILED = "dns_provider_failed"
     ROUTES_UNSERVED = "routes_unserved"
     ROUTES_FAILING = "routes_failing"
+    ROUTE_BYPASSED = "route_bypassed"
     USER_PORT_FAILED = "user_port_failed"
     FIREWALL_BLOCKS_TASK_TRAFFIC = "firewall_blocks_task_traffic"
     FIREWALL_NOT_IN_FORCE = "firewall_not_in_force"

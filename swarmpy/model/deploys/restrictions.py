@@ -1,7 +1,8 @@
-"""Settings that aborts and rollbacks keep (access rules, backups, `at_most_one`), and their other effects."""
+"""The restrictions of routes and ports, which stay until the user lifts them, and what else a rollback keeps."""
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Final
@@ -9,7 +10,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.model.deploys.protection import keep_at_most_one, keep_backups, protection_warnings
-from swarmpy.model.networking.port_sources import admits_more
+from swarmpy.model.networking.endpoints import Transport, addresses_conflict
+from swarmpy.model.networking.port_sources import admits_more, is_public_binding
 from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
@@ -41,6 +43,11 @@ RESTRICTIONS: Final[Mapping[str, Callable[[RouteSpec, RouteSpec], bool]]] = {
 """The route options that restrict requests, each with a test of whether the restored route would loosen that option."""
 
 
+def option_name(field: str) -> str:
+    """Return the name of one of the `RESTRICTIONS` in a route's short syntax."""
+    return field.removesuffix("_s").replace("_", "-")
+
+
 def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
     """Return `route` with each restriction of `strict` that it would loosen.
 
@@ -53,13 +60,59 @@ def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
     return replace(route, **kept)
 
 
+def open_twins(spec: ServiceSpec) -> dict[PortSpec, RouteSpec]:
+    """Return the published ports on which anyone reaches the target of a restricted route, each with that route."""
+    restricted = {(route.port, Transport.TCP): route for route in spec.routes if route.is_restricted}
+    return {
+        port: route
+        for port in spec.endpoint.ports
+        if (route := restricted.get((port.target, port.transport)))
+        if port.publish and not port.allow and is_public_binding(port.address)
+    }
+
+
+def new_open_twins(before: ServiceSpec | None, spec: ServiceSpec) -> dict[PortSpec, RouteSpec]:
+    """Return the `open_twins` of `spec` that `before` does not have."""
+    known = {(_port_name(port), port.target) for port in (open_twins(before) if before else ())}
+    return {port: route for port, route in open_twins(spec).items() if (_port_name(port), port.target) not in known}
+
+
+def inherited_sources(present: Sequence[PortSpec], ports: Sequence[PortSpec]) -> Iterator[tuple[str, ...]]:
+    """Yield, for each of a service's next ports, the `allow` list of the present port that it replaces.
+
+    That is the port with the same published number, or else a port with the same target that goes away.
+    """
+    by_number = defaultdict(list)
+    for old in present:
+        by_number[_number(old)].append(old)
+    replaced = [
+        [old for old in by_number[_number(new)] if addresses_conflict(old.address, new.address)] for new in ports
+    ]
+    staying = {old for olds in replaced for old in olds}
+    leaving = {(old.target, old.transport): old.allow for old in present if old.allow and old not in staying}
+    for port, olds in zip(ports, replaced, strict=True):
+        lists = [old.allow for old in olds] or [leaving.get((port.target, port.transport), ())]
+        yield next(filter(None, lists), ()) if port.publish else ()
+
+
+def keep_sources(present: Sequence[PortSpec], ports: Sequence[PortSpec]) -> tuple[PortSpec, ...]:
+    """Return the ports of an update. Those without an `allow` list get their `inherited_sources`."""
+    lists = inherited_sources(present, ports)
+    return tuple(replace(port, allow=port.allow or allow) for port, allow in zip(ports, lists, strict=True))
+
+
 def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return the spec for a rollback, adjusted to keep the present data protection and access rules.
+    """Return the spec for a rollback, adjusted to keep the present data protection and access rules."""
+    restored = _restrict_ports(present, _restrict_routes(present, restored))
+    return keep_at_most_one(present, keep_backups(present, restored))
+
+
+def _restrict_routes(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+    """Return `restored` with the present restrictions of routes.
 
     Routes are compared by the requests that they get, not by address. If `/admin` has a password and the restored spec
     has only `/`, dropping that route would open `/admin`, so it stays.
     """
-    restored = keep_at_most_one(present, keep_backups(present, _keep_port_sources(present, restored)))
     if present.routes == restored.routes:
         return restored
     now, then = _by_host(present.routes), _by_host(restored.routes)
@@ -75,22 +128,23 @@ def keep_restrictions(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpe
     return replace(restored, routes=tuple(routes.values()))
 
 
-def _keep_port_sources(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    lists = {_port_name(port): port.allow for port in present.endpoint.ports if port.allow}
-    ports = tuple(
-        replace(port, allow=allow)
-        if port.publish and (allow := lists.get(_port_name(port))) and admits_more(port.allow, than=allow)
-        else port
-        for port in restored.endpoint.ports
-    )
-    return replace(restored, endpoint=replace(restored.endpoint, ports=ports)) if lists else restored
+def _restrict_ports(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
+    """Return `restored` with the present `allow` lists of ports, and without the ports that would become open twins."""
+    twins, ports = new_open_twins(present, restored), []
+    lists = inherited_sources(present.endpoint.ports, restored.endpoint.ports)
+    for port, allow in zip(restored.endpoint.ports, lists, strict=True):
+        if allow and (port in twins or admits_more(port.allow, than=allow)):
+            ports.append(replace(port, allow=allow))
+        elif port not in twins:
+            ports.append(port)
+    return replace(restored, endpoint=replace(restored.endpoint, ports=tuple(ports)))
 
 
 def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
     """Yield the warnings for an abort or a rollback from the spec `present` to `earlier`.
 
     They name the settings that are kept (backups, `at_most_one`, route restrictions), any loss of data protection, the
-    routes that are removed or served again, and the ports that are published again.
+    routes that are removed or served again, and the ports that are or are not published again.
     """
     restored = keep_restrictions(present, earlier)
     if restored.backup != earlier.backup:
@@ -102,6 +156,7 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
         yield f"{_listed('route', kept)} kept its restrictions: lift them with `swarmpy service update --route-add`"
     if kept := sorted(map(_port_name, set(restored.endpoint.ports) - set(earlier.endpoint.ports))):
         yield f"{_listed('port', kept)} kept its `allow` list: change it with `swarmpy service update --publish-add`"
+    yield from describe_unpublished(earlier, restored)
     now, then = ({route.address for route in spec.routes} for spec in (present, restored))
     if now - then:
         yield f"{_listed('route', sorted(now - then))} was removed: the restored version does not have it"
@@ -109,6 +164,12 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
         yield f"{_listed('route', sorted(then - now))} is served again"
     if opened := sorted(_published(restored) - _published(present)):
         yield f"{_listed('port', opened)} is published again"
+
+
+def describe_unpublished(earlier: ServiceSpec, restored: ServiceSpec) -> Iterator[str]:
+    """Yield a warning if a rollback to `earlier` has left ports unpublished."""
+    if closed := sorted(_published(earlier) - _published(restored)):
+        yield f"{_listed('port', closed)} is not published, as it would bypass a restricted route: give it `allow`"
 
 
 def _by_host(routes: Sequence[RouteSpec]) -> dict[str, list[RouteSpec]]:
@@ -142,6 +203,11 @@ def _route_for(routes: Sequence[RouteSpec], path: str) -> RouteSpec | None:
 
 def _published(spec: ServiceSpec) -> set[str]:
     return {_port_name(port) for port in spec.endpoint.ports if port.publish}
+
+
+def _number(port: PortSpec) -> tuple[object, ...]:
+    """Identify a port by its published number or, if the swarm chooses that, by its target."""
+    return port.transport, port.published or (port.target, port.publish, port.mode)
 
 
 def _port_name(port: PortSpec) -> str:

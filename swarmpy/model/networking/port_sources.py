@@ -45,5 +45,10 @@ def is_restricted(allow: tuple[str, ...]) -> bool:
     return bool(allow) and ANY not in allow
 
 
+def is_public_binding(address: str) -> bool:
+    """Return whether public clients can reach a port that is published on `address`, which is empty for all."""
+    return not (address and _is_within(ip_network(address), NON_PUBLIC_RANGES))
+
+
 def _is_within(network: IpNetwork, others: Sequence[IpNetwork]) -> bool:
     return any(network[0] in other and network[-1] in other for other in others)

@@ -1,6 +1,7 @@
 """Routes, which send HTTP requests to a service by host name and path, and their cluster-wide settings."""
 
 import enum
+from collections.abc import Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -137,6 +138,19 @@ def closed_route(route: RouteSpec) -> RouteSpec:
     All routes of a service with forward auth need this, since that node would let identity headers pass.
     """
     return replace(route, maintenance=True, basic_auth=route.basic_auth or "forward-auth", forward_auth=None)
+
+
+def spread_maintenance(routes: Sequence[RouteSpec]) -> list[RouteSpec]:
+    """Return one service's routes as they are served: maintenance covers its routes for the paths below, too."""
+    closed = sorted((route for route in routes if route.maintenance), key=lambda route: -len(route.path))
+
+    def served(route: RouteSpec) -> RouteSpec:
+        for above in (other for other in closed if other.host == route.host and other.covers(route.path)):
+            page = route.maintenance_page or above.maintenance_page or above.error_page
+            return route if route.maintenance else replace(route, maintenance=True, maintenance_page=page)
+        return route
+
+    return list(map(served, routes))
 
 
 def is_below(path: str, prefix: str) -> bool:

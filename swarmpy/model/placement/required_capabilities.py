@@ -10,7 +10,7 @@ from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, faults
 from swarmpy.model.cluster.node import DEVICE_PREFIX, LATEST, RUNC, RUNTIME_PREFIX, VOLUME_DRIVER_PREFIX, Capability
 from swarmpy.model.networking.network import HOST, PREDEFINED, NetworkSpec
 from swarmpy.model.spec.kernel import MEMORY_CGROUP_FIX
-from swarmpy.model.spec.service_spec import Isolation, TaskSpec
+from swarmpy.model.spec.service_spec import EXPLICIT_ROOT, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode, Runtime
 
 _DISPLAY_NAMES: Final = {VOLUME_DRIVER_PREFIX: "volume driver", RUNTIME_PREFIX: "runtime"}
@@ -56,7 +56,7 @@ def needed_capabilities(task: TaskSpec, networks: Mapping[str, str] = MappingPro
     if task.limits.pids:
         needed.append(Capability.LIMIT_PIDS)
     files = (*task.container.secrets, *task.container.configs)
-    if task.container.user or any((file.uid, file.gid) != ("0", "0") for file in files):
+    if task.container.user or any(file.uid not in ("0", EXPLICIT_ROOT) or file.gid != "0" for file in files):
         needed.append(Capability.SWITCH_USER)
     if _needs_network_capability(task):
         needed.append(Capability.NETWORK)

@@ -72,6 +72,11 @@ class Mount(Model, frozen=True):
     driver: str = ""
 
 
+EXPLICIT_ROOT: Final = "00"
+"""The `uid` of a file for which the user has named root. Docker's clients send "0" for an omitted owner, and a task's
+user may take over such a file. Nodes and Docker's clients of any release keep this other spelling of the number."""
+
+
 class FileReference(Model, frozen=True):
     """A secret or config that is mounted into a task as a file, or a secret that sets an environment variable.
 

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from swarmpy.client.tracker import ProgressTracker
 from swarmpy.manager.access.caller import LOCAL_ADMIN, Principal
 from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.networking.port_sources import ANY
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.spec.secret_variables import variable_reference
@@ -82,7 +83,9 @@ class LiveSettings(NamedTuple):
             for host in sorted(self.hosts)
         )
         targets = {SITE_PORT: port, METRICS_PORT: METRICS_PORT}
-        endpoint = EndpointSpec(ports=tuple(PortSpec(targets[number], number) for number in sorted(self.published)))
+        lists = {SITE_PORT: (ANY,), METRICS_PORT: ()}  # a restricted route's target needs a list to be published
+        ports = (PortSpec(targets[number], number, allow=lists[number]) for number in sorted(self.published))
+        endpoint = EndpointSpec(ports=tuple(ports))
         return replace(spec, mode=ServiceMode(replicas=self.replicas), routes=routes, endpoint=endpoint)
 
 

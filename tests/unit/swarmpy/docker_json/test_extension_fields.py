@@ -132,6 +132,13 @@ def test_changed_ports_keep_extension_fields(rows: list[object], ports: tuple[Po
     assert preserve_extension_fields(parse_service_request(body), before, body).endpoint.ports == ports
 
 
+def test_a_port_keeps_its_allow_list_when_its_target_changes() -> None:
+    before = ServiceSpec(name="web", endpoint=EndpointSpec(ports=(PortSpec(80, published=80, allow=("private",)),)))
+    body = JsonObject({"EndpointSpec": {"Ports": [{"TargetPort": 90, "PublishedPort": 80}]}})
+    (port,) = preserve_extension_fields(parse_service_request(body), before, body).endpoint.ports
+    assert (port.target, port.allow) == (90, ("private",))
+
+
 def test_client_can_set_http_load_balancing() -> None:
     before = ServiceSpec(name="web", endpoint=EndpointSpec(ports=(PortSpec(80, published=80),)))
     body = JsonObject({"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 80, "Protocol": "http"}]}})

@@ -49,7 +49,11 @@ def test_later_files_override_earlier_ones(base: str, other: str, result: object
         ("ports: ['80:1']", "ports: [{published: 80, target: 5}]", {"ports": [{"published": 80, "target": 5}]}),
         ("ports: ['80-82:90-92']", "ports: ['81:1']", {"ports": ["80:90/tcp", "82:92/tcp", "81:1"]}),
         ("ports: ['80-81:9/udp,mode=host']", "ports: ['81:1/udp']", {"ports": ["80:9/udp,mode=host", "81:1/udp"]}),
-        ("ports: ['80-81:9,allow=private']", "ports: ['81:1']", {"ports": ["80:9/tcp,allow=private", "81:1"]}),
+        (
+            "ports: ['80-81:9,allow=private']",
+            "ports: ['81:1']",
+            {"ports": ["80:9/tcp,allow=private", "81:1/tcp,allow=private"]},
+        ),
         ("ports: ['81:1', '90:2']", "ports: ['80-82:80-82']", {"ports": ["90:2", "80-82:80-82"]}),
         (
             "ports: [{published: 80-81, target: 9, mode: host}]",
