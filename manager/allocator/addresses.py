@@ -45,6 +45,10 @@ class AddressPool:
         return self._size - len(self._reserved)
 
     @property
+    def unallocated_count(self) -> int:
+        return self.size - len(self._allocated)
+
+    @property
     def allocated(self) -> frozenset[str]:
         """The addresses currently allocated."""
         return frozenset(str(IPv4Address(self._first + offset)) for offset in (*self._allocated, *self._out_of_range))
@@ -93,7 +97,7 @@ class AddressPool:
             if cooldown_end_s > now_s:
                 break
             del self._cooldowns[offset]
-        return 0 if self.is_in_initial_cooldown(now_s) else self.size - len(self._allocated) - len(self._cooldowns)
+        return 0 if self.is_in_initial_cooldown(now_s) else self.unallocated_count - len(self._cooldowns)
 
     def next_free_s(self, now_s: float) -> float | None:
         """Return when the next cooldown ends; None if there is none."""

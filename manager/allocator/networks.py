@@ -144,6 +144,12 @@ class NetworkPools:
         free = pool.free_count(now_s) + reclaimed
         return self._shares[network_id].permits(user, free, now_s, is_replacement=is_replacement)
 
+    def is_only_cooling(self, network_id: str, user: AddressUser, now_s: float, *, is_replacement: bool) -> bool:
+        """Return whether only a new leader's cooldown keeps `user` from getting an address."""
+        pool, shares = self._pools[network_id], self._shares[network_id]
+        is_permitted = shares.permits(user, pool.unallocated_count, now_s, is_replacement=is_replacement)
+        return is_permitted and pool.is_in_initial_cooldown(now_s)
+
     def add_waiter(self, address: NetworkAddress, container_id: str) -> None:
         """Have `pop_ready_waiters` return the container once the address is released.
 

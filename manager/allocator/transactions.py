@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
+from functools import partial
 
 import msgspec
 
@@ -23,7 +24,7 @@ from swarmpy.manager.allocator.wait_queues import (
     task_request,
     vip_request,
 )
-from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, with_pending_reason
+from swarmpy.manager.policy.pending_reasons import ADDRESS_COOLDOWN, PendingReason, has_reason, with_pending_reason
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import ATTACHMENTS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
@@ -254,10 +255,11 @@ class AllocationTransactions:
 
     def _pending_reason(self, message: str, network_ids: Iterable[str], request: AddressRequest) -> PendingReason:
         """Return the reason for a failed allocation that needs an address on each of these networks."""
-        is_full = any(
-            network_id in self.addresses and not self._permits(network_id, request) for network_id in network_ids
-        )
-        cause = Reason.NO_FREE_ADDRESS if is_full else Reason.ALLOCATION_FAILED
+        full = [network for network in network_ids if network in self.addresses and not self._permits(network, request)]
+        is_cooling = partial(self.addresses.is_only_cooling, is_replacement=request.is_replacement)
+        if message and full and all(is_cooling(network, request.user, self._clock.monotonic()) for network in full):
+            return ADDRESS_COOLDOWN  # stopping the task's predecessor would not help
+        cause = Reason.NO_FREE_ADDRESS if full else Reason.ALLOCATION_FAILED
         return PendingReason(message, (cause,) if message else ())
 
 

@@ -27,6 +27,7 @@ class PendingReason(NamedTuple):
 RESOURCES: Final = PendingReason("insufficient resources", (Reason.INSUFFICIENT_RESOURCES,))
 HOST_PORT: Final = PendingReason("host-mode port already in use", (Reason.HOST_PORT_IN_USE,))
 MAX_REPLICAS: Final = PendingReason("max replicas per node reached", (Reason.MAX_REPLICAS,))
+ADDRESS_COOLDOWN: Final = PendingReason("a new leader waits briefly to reuse addresses", (Reason.ALLOCATION_FAILED,))
 
 _CAPACITY: Final = (Reason.INSUFFICIENT_RESOURCES, Reason.HOST_PORT_IN_USE, Reason.MAX_REPLICAS, Reason.ANTI_AFFINITY)
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import msgspec
+import pytest
 
 from swarmpy.manager.allocator.addresses import COOLDOWN_S
 from swarmpy.manager.allocator.allocator import Allocator
 from swarmpy.manager.allocator.subnets import FIRST_VNI
+from swarmpy.manager.policy.pending_reasons import is_blocked_by_predecessor
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec
@@ -215,6 +217,24 @@ async def test_new_leader_rebuilds_the_same_pools() -> None:
             assert service(store, "last").allocation_problem
             await clock.advance(COOLDOWN_S)
             assert addresses([service(store, "last")]) == ["10.9.0.3"]
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+async def test_a_new_leaders_cooldown_is_no_reason_to_stop_an_old_task(is_full: bool) -> None:
+    clock = FakeClock()
+    async with running_store() as store:
+        async with run_control_loops(Allocator(store, clock)):
+            await put(store, NETWORKS, network("n", "10.9.0.0/29"))
+            await serve(store, "web", "n", tasks=4)
+            for task_id in () if is_full else ("web.3", "web.4"):
+                await stop(store, task_id)
+        async with run_control_loops(Allocator(store, clock)):
+            await put(store, TASKS, msgspec.structs.replace(new_task("web", 1), id="next"))
+            await settle()
+            assert task(store, "next").pending_reason
+            assert is_blocked_by_predecessor(task(store, "next"), was_offered=False) is is_full
+            await clock.advance(COOLDOWN_S)
+            assert task(store, "next").state is (TaskState.NEW if is_full else TaskState.PENDING)
 
 
 async def test_new_leader_does_not_reuse_a_recent_vni() -> None:
