@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import signal
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
@@ -97,7 +98,9 @@ def format_exit_message(ended: TaskExitResult) -> str:
         text = f"exited with code {code} ({signal_name(code - _SIGNAL_EXIT_BASE)})"
     else:
         text = f"exited with code {code}"
-    output = ended.last_output.strip()[:_MAX_OUTPUT_LENGTH]
+    # A program cannot react to SIGKILL, so its last line is not about its end.
+    is_killed = code == -signal.SIGKILL or (ended.by_signal and code == _SIGNAL_EXIT_BASE + signal.SIGKILL)
+    output = "" if is_killed else ended.last_output.strip()[:_MAX_OUTPUT_LENGTH]
     return f"{text}: {output}" if output else text
 
 
