@@ -23,6 +23,8 @@ _URL_CHARACTERS: Final = "!#$%&'()*+,/:;=?@[]"
 _TIMEOUT_S: Final = 15.0
 _SHORT_TIMEOUT_S: Final = 5.0
 """The timeout for a port that has not responded before, and so may not speak HTTP."""
+FIRST_RESPONSE_TIMEOUT_S: Final = 60.0
+"""The timeout for further requests to a first version that has not responded. It may compile its pages on demand."""
 
 
 def smoke_test_request(test: SmokeTest, port: HostPort, previous: int = 0) -> HealthCheckConfig:

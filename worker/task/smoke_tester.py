@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from functools import partial
 
 from swarmpy.model.networking.endpoints import HostPort, SmokeTest
-from swarmpy.model.workload.smoke_test import SmokeTestResult, compare_statuses, is_server_error, is_working
+from swarmpy.model.workload.smoke_test import (
+    NO_RESPONSE,
+    SmokeTestResult,
+    compare_statuses,
+    is_server_error,
+    is_working,
+)
 from swarmpy.util.clock import Clock
 from swarmpy.worker.health import smoke_test
+from swarmpy.worker.health.smoke_test import FIRST_RESPONSE_TIMEOUT_S
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.task_prober import TaskProber
 from swarmpy.worker.task.tracked_task import TrackedTask
@@ -25,7 +33,8 @@ class SmokeTester:
     async def run(self, tracked: TrackedTask, test: SmokeTest, port: HostPort, *, has_check: bool) -> None:
         """Return once the task passes its smoke test. Until then, report why it fails."""
         probed = tracked.status.previous_http_status
-        previous = probed if probed > 0 else test.previous_status  # the old task may have stopped, or been too busy
+        # The old task may have stopped, or been too busy to respond.
+        previous = probed if probed > 0 else test.previous_status or probed
         request = smoke_test.smoke_test_request(test, port, previous)
         has_worked = is_working(tracked.previous_final_status) or bool(test.redirects and test.redirects.has_worked)
         send = partial(self._prober.probe, tracked)
@@ -38,7 +47,10 @@ class SmokeTester:
             status = smoke_test.status_of(result)
             self._operations.publish(tracked, save=False, http_status=status, previous_http_status=previous)
             only_warns = (tracked.assignment.smoke_test or test).only_warns
-            if only_warns or compare_statuses(previous, status, has_check=has_check) is not SmokeTestResult.FAIL:
+            outcome = compare_statuses(previous, status, has_check=has_check, is_routed=bool(test.scheme))
+            if not previous and status == NO_RESPONSE and request.timeout_s < FIRST_RESPONSE_TIMEOUT_S:
+                request, outcome = replace(request, timeout_s=FIRST_RESPONSE_TIMEOUT_S), SmokeTestResult.FAIL
+            if only_warns or outcome is not SmokeTestResult.FAIL:
                 break
             tracked.health.smoke_test_failure = failure
             self._publish(tracked)

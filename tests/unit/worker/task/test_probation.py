@@ -120,6 +120,33 @@ async def test_a_failing_first_version_gets_traffic_once_the_user_accepts_it(mon
         assert (harness.status().ready, harness.status().http_status) == (True, 500)
 
 
+@pytest.mark.parametrize("scheme", ["https", ""])
+async def test_a_first_version_that_is_slow_to_respond_is_judged_by_its_response(monkeypatch, scheme):
+    async def probe(_task, _ports, check):
+        if not check.headers:
+            return ProbeResult(True)
+        await harness.clock.sleep(min(20.0, check.timeout_s))
+        return status(500) if check.timeout_s > 20.0 else TIMEOUT
+
+    async with runner_harness() as harness:
+        monkeypatch.setattr(harness.executor, "probe", probe)
+        await start(harness, smoke_test=SmokeTest(80, scheme=scheme, is_http=True))
+        await harness.clock.advance(30.0)
+        assert (harness.status().ready, harness.status().reason) == (False, Reason.SMOKE_TEST_FAILED)
+
+
+@pytest.mark.parametrize(
+    ("scheme", "plan", "is_ready"),
+    [("https", None, False), ("", None, True), ("https", TaskHealthChecks(HEALTH, ports=PORTS), True)],
+)
+async def test_a_first_version_that_never_responds_fails_only_on_a_route(monkeypatch, scheme, plan, is_ready):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, None, TIMEOUT)
+        await start(harness, plan=plan, smoke_test=SmokeTest(80, scheme=scheme, is_http=True))
+        await harness.clock.advance(100.0)
+        assert (harness.status().ready, harness.status().http_status) == (is_ready, -1)
+
+
 async def test_a_port_that_is_not_known_to_speak_http_gets_no_request(monkeypatch):
     async with runner_harness() as harness:
         respond(harness, monkeypatch, None, status(500))

@@ -21,8 +21,8 @@ from swarmpy.model.workload.task import Task
         (400, (400, 404), "PASS", "PASS"),
         (500, (200, 404, NO_RESPONSE), "PASS", "PASS"),
         (500, (400, 500, 503), "WARN", "WARN"),
-        (0, (200, 404, 501, NO_RESPONSE), "PASS", "PASS"),
-        (0, (400,), "WARN", "WARN"),
+        (0, (200, 404, 501), "PASS", "PASS"),
+        (0, (400, NO_RESPONSE), "WARN", "WARN"),
         (0, (500, 503), "FAIL", "FAIL"),
         (NO_RESPONSE, (404, NO_RESPONSE), "PASS", "PASS"),
         (NO_RESPONSE, (500,), "FAIL", "FAIL"),
@@ -38,6 +38,7 @@ def test_compare_statuses(previous, statuses, without_check, with_check):
     [
         (0, 0, ""),
         (404, 404, ""),
+        (0, NO_RESPONSE, "its smoke test got no response"),
         (0, 500, "its smoke test got status 500"),
         (500, 500, "its smoke test got status 500, as in the previous version"),
         (200, 404, "its smoke test got status 404, but the previous version responds with 200"),
