@@ -37,7 +37,7 @@ class Kind(enum.Enum):
     SLOW_LISTENER = "good, slow listener"
     """A good deploy of a program that listens after 32 s, and must be served within 35 s of its start."""
     FIRST_DEPLOY = "first deploy"
-    """The project's first deploy. It must print no warning and no long message, since the user has nothing to do."""
+    """The project's first deploy. It must print no warning or long message, and return once its database listens."""
 
     @property
     def is_good(self) -> bool:
@@ -150,6 +150,23 @@ _BROKEN_BACKEND: Final = (
     Edit('- "8008:80"', '- "8008:80"\n      - "8009:81"'),
     Edit("server {", "server { listen 81; location / { proxy_pass http://reports:5000; } }\nserver {", "nginx.conf"),
 )
+_SLOW_IMPORT: Final = Edit("import os\n", "import os\nimport time\n\ntime.sleep(20)\n", "app.py")
+_STEADY_500: Final = Edit("FROM notes", "FROM note", "app.py")
+_SLOW_REPLICAS: Final = (
+    Edit(
+        "services:\n",
+        "services:\n  gate:\n    image: python:3\n    init: true\n    deploy: {replicas: 3}\n"
+        "    command: sh -c 'sleep 15; exec python -m http.server --directory /srv 9000'\n",
+    ),
+    Edit(
+        "location / {",
+        "location = /gate { proxy_pass http://gate:9000/; proxy_method GET; proxy_pass_request_body off; }\n"
+        "    location / {\n        auth_request /gate;",
+        "nginx.conf",
+    ),
+    _add("proxy", "depends_on: [gate]"),
+)
+"""A service without a check or a declared port, which listens after 15 s. The proxy calls it for each request."""
 
 WEBSITES: Final[Mapping[str, Website]] = {
     "django": Website(
@@ -180,8 +197,23 @@ WEBSITES: Final[Mapping[str, Website]] = {
 
 CASES: Final = (
     Case("guestbook", "first-crash", Kind.FIRST_VERSION, [_CRASH]),
+    Case("flask", "first-slow-500", Kind.FIRST_VERSION, [_SLOW_IMPORT, _STEADY_500]),
     *(Case(project.name, "first-deploy", Kind.FIRST_DEPLOY, ()) for project in DEPLOY_PROJECTS),
-    Case("flask", "steady-500", Kind.CERTAIN, [Edit("FROM notes", "FROM note", "app.py")]),
+    Case(
+        "proxied",
+        "first-long-migration",
+        Kind.FIRST_DEPLOY,
+        (),
+        before=[_before_start("sleep 75"), _add("proxy", "depends_on: [app]")],
+    ),
+    Case(
+        "wordpress",
+        "first-slow-database",
+        Kind.FIRST_DEPLOY,
+        (),
+        before=[Edit("root-secret", 'root-secret\n      INIT_DELAY_S: "12"')],
+    ),
+    Case("flask", "steady-500", Kind.CERTAIN, [_STEADY_500]),
     Case("wiki", "wrong-port", Kind.CERTAIN, [Edit(":8000,tls", ":8080,tls")]),
     Case("django", "view", Kind.MISTAKE, [Edit("objects.all()", "object.all()", _URLS)]),
     Case("django", "allowed-hosts", Kind.MISTAKE, [Edit('["*"]', '["shop.test"]', "app/notes/settings.py")]),
@@ -327,9 +359,8 @@ CASES: Final = (
         ],
     ),
     Case("flask", "code", Kind.GOOD, [Edit("FROM notes", "FROM notes ORDER BY text", "app.py")]),
-    Case(
-        "flask", "slow-start", Kind.GOOD, [Edit("import os\n", "import os\nimport time\n\ntime.sleep(20)\n", "app.py")]
-    ),
+    Case("flask", "slow-start", Kind.GOOD, [_SLOW_IMPORT]),
+    Case("proxied", "slow-replicas", Kind.GOOD, [_add("gate", "environment: [TZ=UTC]")], before=_SLOW_REPLICAS),
     Case("guestbook", "very-slow-start", Kind.GOOD, [_before_start("sleep 100")]),
 )
 """A project's cases run in this order. Each case's edits are then reverted, unless its kind `is_kept`."""

@@ -112,6 +112,7 @@ class _Stack:
         self._host = f"{app.project.name}.test"
         self._exists = self._is_sound = False
         self._first_deploy = (0.0, "")  # its duration and output
+        self._first_listeners: set[str] = set()  # the services that listened when it returned
 
     async def check_out(self) -> None:
         await self._app.check_out()
@@ -136,6 +137,7 @@ class _Stack:
         started_s = time.monotonic()
         output = await self._app.engine.deploy(self._app.shell)
         self._first_deploy = (time.monotonic() - started_s, output)
+        self._first_listeners = _listening(await self._app.containers())
         await self._wait_until_served(_FIRST_START_TIMEOUT_S)
         self._is_sound = True
 
@@ -148,6 +150,9 @@ class _Stack:
                 await self.start_over()
             if case.kind is Kind.FIRST_DEPLOY:
                 outcome.status, (outcome.command_s, outcome.output) = 0, self._first_deploy
+                if (database := self._app.project.database) and database not in self._first_listeners:
+                    outcome.problems.append(f"the deploy returned before {database} listened")
+                self._is_sound = not case.before
                 return
             shell.note(f"=== {case.name}")
             self._exists, self._is_sound = True, False

@@ -9,6 +9,7 @@ if ((UID == 0)); then
     exec gosu mysql "$0" "$@"
 fi
 if [[ ! -d /var/lib/mysql/mysql ]]; then
+    sleep "${INIT_DELAY_S:-0}" # the official image can take that long to write its first file
     database=${MARIADB_DATABASE:-$MYSQL_DATABASE}
     user=${MARIADB_USER:-$MYSQL_USER}
     root_password=${MARIADB_ROOT_PASSWORD:-$MYSQL_ROOT_PASSWORD}
