@@ -52,6 +52,7 @@ class Reason(enum.StrEnum):
     CHECK_PROGRAM_MISSING = "check_program_missing"  # the task lacks a program that its health check needs
     LISTENS_ELSEWHERE = "listens_elsewhere"
     AWAITS_EXPOSED_PORT = "awaits_exposed_port"
+    AWAITS_LISTENER = "awaits_listener"  # the task would be ready, but does not listen where it is expected to
     SMOKE_TEST_FAILED = "smoke_test_failed"
     DATA_MISSING = "data_missing"
     SIGNALLED = "signalled"

@@ -132,6 +132,7 @@ PURE: Final = (
     "manager/alerts/advice.py",
     "manager/backups/guard.py",
     "manager/policy/drill.py",
+    "manager/policy/expected_ports.py",
     "manager/deploys/adoptions.py",
     "manager/alerts/backups.py",
     "manager/alerts/clones.py",

@@ -226,7 +226,8 @@ def _is_coming_up(state: DeployState, service: Service) -> bool:
     if not is_ready(state, service) and not state.has_waited(RESTART_TIMEOUT_S):
         return True
     tasks = [task for task in state.view.find(TASKS, "service_id", service.id) if task.is_wanted]
-    started = (task for task in tasks if task.state >= TaskState.STARTING and not task.is_initializing)
+    others = (task for task in tasks if not (task.is_initializing or task.awaits_listener))
+    started = (task for task in others if task.state >= TaskState.STARTING)
     if any(state.has_waited(RESTART_TIMEOUT_S, max(task.status_at, task.created_at)) for task in started):
         return False
     will_listen = service.spec.task.runtime is Runtime.CONTAINER and service.baseline is None

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from swarmpy.compose.plan import DeployAction, DeployStep, plan_service
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, ServiceResult, find_service, finished, judge_service
+from swarmpy.manager.policy.deploy_runs import dependency_closure
 from swarmpy.manager.policy.restored_policy import is_outdated, newest_payload
 from swarmpy.manager.policy.route_handovers import outgoing_routes
 from swarmpy.manager.store.tables import ROUTE_HANDOVERS, SERVICES, STAGED_SERVICES, TASKS
@@ -173,11 +174,8 @@ class DeployState:
 
     def dependency_names(self, name: str) -> list[str]:
         """Return the names of the services that a service depends on, even indirectly."""
-        names = [name]
-        for dependent in names:  # the list grows while it is read
-            if (row := self.staged.get(dependent)) is not None and row.desired is not None:
-                names += [other for other in row.desired.after if other not in names]
-        return names[1:]
+        rows = self.staged
+        return dependency_closure(name, lambda own: row.desired.after if (row := rows.get(own)) and row.desired else ())
 
     def judge(self, name: str) -> ServiceResult:
         """Return the result of the version that the deploy has stored or kept."""

@@ -22,6 +22,7 @@ from swarmpy.manager.dispatcher.returns import may_keep_serving
 from swarmpy.manager.policy.check_context import check_context
 from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.drill import is_drill
+from swarmpy.manager.policy.expected_ports import with_expected_ports
 from swarmpy.manager.policy.health import health_policy
 from swarmpy.manager.policy.kept_files import acknowledged_for_node, file_fate
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
@@ -30,10 +31,11 @@ from swarmpy.manager.policy.served_ports import served_by_task
 from swarmpy.manager.policy.update_policy import progress_deadline_s
 from swarmpy.manager.store.commit import Commit
 from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, TASKS
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
 from swarmpy.manager.volumes.location import has_data_rules
+from swarmpy.model import features
 from swarmpy.model.networking.endpoints import PortHistory
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
@@ -268,13 +270,8 @@ class AssignmentTracker:
             assigned.health.CopyFrom(cast(pb.HealthPolicy, _shared_proto(health)))
         if service is not None and task.is_wanted:
             assigned.check_context.CopyFrom(cast(pb.CheckContext, _shared_proto(check_context(service, task))))
-        if version is not None and version.ports:
-            slot_tasks = view.find(TASKS, "slot", task.slot_key)
-            aliases = aliases_by_version(view, service) if service is not None and len(slot_tasks) > 1 else {}
-            history = port_history(task, slot_tasks, aliases)
-            if service is not None:
-                history = with_probation(view, service, task, history)
-            assigned.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
+        if version is not None and service is not None:
+            _fill_port_history(view, assigned, service, version, task)
 
     def _all_templates(self, view: StoreView, tasks: Iterable[Task]) -> list[types_pb2.ServiceVersion] | None:
         """Return the templates of all tasks that have not stopped; None if they do not fit in one message."""
@@ -336,6 +333,20 @@ def _fill_file_rules(view: StoreView, sent: pb.AssignedTask, service: Service, t
     sent.continues = task.continues
     if task.is_wanted and task.state < TaskState.STARTING:  # a node's rescues grow only as it gets new tasks
         sent.acknowledged.extend(acknowledged_for_node(service))
+
+
+def _fill_port_history(
+    view: StoreView, sent: pb.AssignedTask, service: Service, version: ServiceVersion, task: Task
+) -> None:
+    history = PortHistory()
+    if version.ports:
+        slot_tasks = view.find(TASKS, "slot", task.slot_key)
+        aliases = aliases_by_version(view, service) if len(slot_tasks) > 1 else {}
+        history = with_probation(view, service, task, port_history(task, slot_tasks, aliases))
+    if cluster_level(view) >= features.EXPECTED_PORTS:  # COMPAT(0.11.0)
+        history = with_expected_ports(view, service, version, task, history)
+    if version.ports or history.listen_timeout_s:
+        sent.port_history.CopyFrom(cast(types_pb2.PortHistory, to_proto(history)))
 
 
 def _first_start_s(view: StoreView, task: Task) -> float:

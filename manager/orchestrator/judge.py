@@ -164,7 +164,7 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
         if service.update_status.state.is_paused and requested_action(service) is not RolloutAction.PAUSE:
             reason = Reason.parse(stored.reason) if stored else Reason.NONE
             return failed_update(service, service.update_status, reason, context.now)
-        return _verdict(service, _PENDING, context.now)
+        return _pending_verdict(context)
     if findings is None:
         return stored
     if bad := _first_bad(findings):
@@ -175,7 +175,18 @@ def judge_version(context: ServiceContext, findings: Sequence[Finding] | None) -
     is_bad = stored is not None and stored.state is VerdictState.BAD and stored.reason != Reason.HALF_INITIALIZED
     if stored is not None and is_bad and context.excused_until <= stored.decided_at:
         return stored
-    return _verdict(service, _PENDING, context.now)
+    return _pending_verdict(context)
+
+
+def _pending_verdict(context: ServiceContext) -> VersionVerdict:
+    """Return a pending verdict. If the service fails while a dependency has yet to listen, the verdict says so."""
+    finding, stored = _PENDING, context.service.current_verdict
+    reasons = {symptom.reason for symptom in context.symptoms.oldest()}
+    if reasons & {Reason.SMOKE_TEST_FAILED, Reason.KEEPS_FAILING} and context.awaited_dependencies:
+        text = f"waiting for {' and '.join(context.awaited_dependencies)}, which it depends on, to listen on a port"
+        finding = Finding(VerdictState.PENDING, Reason.AWAITS_LISTENER, text)
+    was_pending = stored is not None and stored.state is VerdictState.PENDING
+    return _verdict(context.service, finding, stored.decided_at if stored and was_pending else context.now)
 
 
 def unstored_verdict(context: ServiceContext) -> VersionVerdict:
@@ -499,7 +510,7 @@ def judge_symptom(context: ServiceContext, task: Task) -> Finding:
         return _PENDING
     is_elsewhere = proof.listens_elsewhere(task)
     reason = Reason.LISTENS_ELSEWHERE if is_elsewhere else Reason.SMOKE_TEST_FAILED
-    bad = Finding(VerdictState.BAD, reason, task.readiness_problem or proof.loopback_problem(task), task)
+    bad = Finding(VerdictState.BAD, reason, proof.readiness_problem(task), task)
     finding = _once_symptom_lasts(context, bad, task, STEADY_S if is_elsewhere else STEADY_PROBE_S)
     if finding.state is VerdictState.BAD and not is_elsewhere and context.gets_second_try(task):
         return Finding(VerdictState.PENDING, symptoms=finding.symptoms)  # `departures.py` replaces the task

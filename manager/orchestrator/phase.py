@@ -141,7 +141,7 @@ def _progress(context: ServiceContext, tasks: Sequence[Task], finding: Finding) 
         return SlotUpdateStatus(SlotUpdatePhase.SWITCHING, head.id, math.inf, head.readiness_problem)
     if not wanted_tasks and head is not finding.task:
         return SlotUpdateStatus(SlotUpdatePhase.DONE, head.id, head.status_at)
-    problem = head.readiness_problem or context.proof.loopback_problem(head)
+    problem = context.proof.readiness_problem(head)
     if before and _was_lost_while_serving(context, before[-1]) and context.proof.prolongs_outage(head):
         note = f"{problem}; the node of the last old task is down"
         return SlotUpdateStatus(

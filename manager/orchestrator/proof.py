@@ -162,6 +162,11 @@ class VersionProof:
         """Return the problem of a new task that listens only on loopback, unlike the previous version."""
         return loopback_problem(self._service, task) if self._is_needed else ""
 
+    def readiness_problem(self, task: Task) -> str:
+        """Return why a task does not work yet. A listener on loopback explains more than a wait for a listener."""
+        loopback = self.loopback_problem(task)
+        return (loopback if task.awaits_listener else "") or task.readiness_problem or loopback
+
     def is_working(self, task: Task) -> bool:
         """Return whether a task is ready, and can replace one of the previous version."""
         if task.lacks_check_program and self._is_needed and not self._is_old(task) and self._last_old_task_id:

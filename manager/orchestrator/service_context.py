@@ -13,9 +13,9 @@ from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.node_facts import NodeFacts
 from swarmpy.manager.orchestrator.proof import VersionProof
 from swarmpy.manager.orchestrator.reboot_exits import is_caused_by_reboot
-from swarmpy.manager.orchestrator.symptoms import SymptomLog, restarting_until
+from swarmpy.manager.orchestrator.symptoms import SymptomLog, has_yet_to_listen, restarting_until
 from swarmpy.manager.orchestrator.version_facts import VersionFacts
-from swarmpy.manager.policy.deploy_runs import have_retries_ended
+from swarmpy.manager.policy.deploy_runs import have_retries_ended, unproven_dependencies
 from swarmpy.manager.policy.served_ports import previously_served_ports, served_by_task
 from swarmpy.manager.policy.update_policy import trusted_at
 from swarmpy.manager.store.tables import SERVICES, TASKS
@@ -132,7 +132,14 @@ class ServiceContext:
     def excused_until(self) -> float:
         """The latest wall-clock time at which a dependency is known to have been restarting; 0 if none was."""
         times = (restarting_until(peer, tasks, self.now, jumped_at=self.jumped_at) for peer, tasks in self._peers())
-        return max([self.symptoms.excused_until, *times])
+        return self.now if self.awaited_dependencies else max([self.symptoms.excused_until, *times])
+
+    @cached_property
+    def awaited_dependencies(self) -> list[str]:
+        """The names of the services that this service depends on, and that have yet to listen on a port."""
+        names = unproven_dependencies(self._view(), self.service)
+        peers = ((peer, tasks) for peer, tasks in (self._peers() if names else ()) if peer.name in names)
+        return sorted(peer.name for peer, tasks in peers if has_yet_to_listen(peer, tasks, self.now, self.jumped_at))
 
     @cached_property
     def dependency_awaits_repair(self) -> bool:

@@ -13,7 +13,9 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from swarmpy.manager.policy.baseline import has_moved_to_loopback
-from swarmpy.manager.policy.update_policy import progress_deadline_s
+from swarmpy.manager.policy.served_ports import tcp_ports_served
+from swarmpy.manager.policy.update_policy import listen_timeout_s, progress_deadline_s
+from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
@@ -93,20 +95,46 @@ def restarting_until(
     has_check = bool(spec.task.container.healthcheck or spec.task.container.readiness)
     has_listened = (will_listen and not has_check) or any(task.has_listened or task.is_initializing for task in tasks)
     has_ports = bool(spec.routes or spec.endpoint.ports)
+    wanted = [task for task in tasks if task.is_wanted]
+    starting = [task for task in wanted if _may_be_starting(service, task, now, jumped_at)]
+    # Its clients may already use the port to which the new version has moved, so its old tasks are of no use to them.
+    if any(task.awaits_listener for task in starting):
+        return now
     if spec.mode.kind.is_job or not (has_listened or has_ports or spec.task.container.healthcheck):
         return 0.0
-    wanted = [task for task in tasks if task.is_wanted]
     up = [task for task in wanted if task.is_endpoint and (task.has_listened or has_ports or not has_listened)]
     first = min((task for task in up if not task.is_initializing), key=lambda task: task.ready_since, default=None)
     if first is not None:
         up_at = first.ready_since if first.ready_since <= now else first.created_at  # its node's clock is ahead
         return up_at if first.restarts <= _MAX_DEPENDENCY_RESTARTS else 0.0
-    is_starting = any(
+    return now if starting or any(task.awaits_program for task in tasks) else 0.0
+
+
+def _may_be_starting(service: Service, task: Task, now: float, jumped_at: float) -> bool:
+    return (
         task.restarts <= _MAX_DEPENDENCY_RESTARTS
         and not task.pending_reason
         and task.status_reason not in (Reason.SMOKE_TEST_FAILED, Reason.LISTENS_ELSEWHERE)
         and not has_moved_to_loopback(service, task)
         and now < max(task.created_at, jumped_at) + progress_deadline_s(service)
-        for task in wanted
     )
-    return now if is_starting or any(task.awaits_program for task in tasks) else 0.0
+
+
+def has_yet_to_listen(service: Service, tasks: Collection[Task], now: float, jumped_at: float) -> bool:
+    """Return whether a service that another names in `depends_on` may be a server that is still starting.
+
+    It may also be a worker that will never listen. So the result is False after a time, or if its previous version was
+    such a worker.
+    """
+    template, baseline = service.spec.task, service.baseline
+    is_worker = baseline is not None and baseline.was_running and not baseline.has_listened
+    if is_worker or service.spec.mode.kind.is_job or template.runtime is not Runtime.CONTAINER:
+        return False
+    wanted = [task for task in tasks if task.is_wanted]
+    if any(task.has_listened or (task.ready and tcp_ports_served(task)) for task in wanted):
+        return False
+    return any(
+        task.state < TaskState.RUNNING or now < task.status_at + listen_timeout_s(service)
+        for task in wanted
+        if _may_be_starting(service, task, now, jumped_at)
+    )

@@ -15,12 +15,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from swarmpy.manager.policy.served_ports import served_by_task
+from swarmpy.manager.policy.served_ports import served_by_task, tcp_ports_served
 from swarmpy.manager.policy.undo import finished_tasks
 from swarmpy.manager.policy.update_policy import is_trying_new_version
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.networking.endpoints import Transport
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import Runtime
 from swarmpy.model.workload.restart import BACKOFF_RESET_S
@@ -55,8 +54,7 @@ def record_baseline(view: StoreView, service: Service, spec: ServiceSpec, now_s:
         return service.baseline
     ready = [task for task in view.find(TASKS, "service_id", service.id) if task.is_endpoint]
     is_steady = any(service.was_proven or task.ready_since + BACKOFF_RESET_S < now_s for task in ready)
-    ports = {port.port for task in ready for port in served_by_task(task, {}) if port.transport is Transport.TCP}
-    ports.update(port for task in ready if task.has_listened for port in task.listening_ports)
+    ports = {port for task in ready for port in tcp_ports_served(task)}
     has_listened = bool(ports) or any(task.has_listened for task in ready)
     return Baseline(
         was_running=is_steady and all(map(is_unfinished_exit, finished_tasks(view, service))),

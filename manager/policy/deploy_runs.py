@@ -1,13 +1,13 @@
-"""The end of a job's retries, once the deploy that started its run has failed. Pure.
+"""What a stack's deploy means for its services: their dependencies, and the end of a job's retries. Pure.
 
-The user has then been told that the deploy is over, and the other services may be back at their old versions. A
-migration that succeeded later would change the database under them. The run itself is not ended, so a task that is
-running finishes, and its result counts.
+A job's retries end once the deploy that started its run has failed. The user has then been told that the deploy is
+over, and the other services may be back at their old versions. A migration that succeeded later would change the
+database under them. The run itself is not ended, so a task that is running finishes, and its result counts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import Final
 
 from swarmpy.manager.policy.restore_points import stack_deploys
@@ -19,6 +19,23 @@ from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.workload.service import Service
 
 _STARTS: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEventKind.RETRIED)
+
+
+def dependency_closure(name: str, depends_on: Callable[[str], Iterable[str]]) -> list[str]:
+    """Return the names of the services that a service depends on, even indirectly."""
+    names = [name]
+    for dependent in names:  # the list grows while it is read
+        names += [other for other in depends_on(dependent) if other not in names]
+    return names[1:]
+
+
+def unproven_dependencies(view: StoreView, service: Service) -> list[str]:
+    """Return a service's dependencies during a deploy, except for unchanged ones with which it has worked before."""
+    deploys = [deploy for deploy in stack_deploys(view, service.stack) if deploy.is_active]
+    after = {saved.name: saved.after for deploy in deploys if deploy.run for saved in deploy.run.dependencies}
+    changed = {entry.name for deploy in deploys for entry in deploy.services if entry.is_changed}
+    names = dependency_closure(service.name, lambda name: after.get(name, ()))
+    return [name for name in names if name in changed or not (service.baseline and service.baseline.was_running)]
 
 
 def have_retries_ended(view: StoreView, service: Service) -> bool:

@@ -70,7 +70,8 @@ class QuoteMasker:
             status = replace(status, message=self.mask(view, task, status.message))
         # Any other text of a task that is not running is the node's own error. While ports are closed, it names them.
         fails_check = status.reason in (Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY)
-        if status.not_ready_reason and (fails_check or (status.state is TaskState.RUNNING and not status.closed_ports)):
+        names_ports = bool(status.closed_ports) or status.reason == Reason.AWAITS_LISTENER
+        if status.not_ready_reason and (fails_check or (status.state is TaskState.RUNNING and not names_ports)):
             prefix = UNHEALTHY_PREFIX if status.not_ready_reason.startswith(UNHEALTHY_PREFIX) else ""
             output = status.not_ready_reason.removeprefix(prefix)
             status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))

@@ -8,7 +8,7 @@ from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.task_template import find_rollback_version, template_key
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.networking.endpoints import TargetPort
+from swarmpy.model.networking.endpoints import TargetPort, Transport
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -18,6 +18,12 @@ def served_by_task(task: Task, aliases: PortAliases) -> list[TargetPort]:
     ports = dict.fromkeys(port.target_port for port in task.host_ports)
     served = [port for port in ports if port not in task.closed_ports]
     return [*served, *(target for target, own in aliases.items() if own in served)]
+
+
+def tcp_ports_served(task: Task) -> set[int]:
+    """Return the TCP ports on which a ready task listened beyond loopback, whether or not they are target ports."""
+    declared = {port.port for port in served_by_task(task, {}) if port.transport is Transport.TCP}
+    return declared.union(task.listening_ports if task.has_listened else ())
 
 
 def required_ports(service: Service, ports: Iterable[TargetPort]) -> list[TargetPort]:

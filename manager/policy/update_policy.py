@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.model.deploys.live_settings import apply_live_change
-from swarmpy.model.networking.endpoints import Transport
+from swarmpy.model.networking.endpoints import LISTEN_TIMEOUT_S, Transport
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import TaskState, UpdateState
@@ -78,6 +78,11 @@ def rollback_target(service: Service, spec: ServiceSpec) -> ServiceSpec:
 def progress_deadline_s(service: Service) -> float:
     """Return how long a new task may take to become ready before it counts as failed."""
     return service.spec.release.deadline_s or DEFAULT_DEADLINE_S
+
+
+def listen_timeout_s(service: Service) -> float:
+    """Return how long to wait for a listener that may never come. The wait must end well before the deadline."""
+    return service.spec.release.deadline_s / 2 or LISTEN_TIMEOUT_S
 
 
 def format_deadline(service: Service) -> str:

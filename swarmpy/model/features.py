@@ -41,6 +41,9 @@ FIXED_VIPS: Final = 14  # COMPAT(0.11.0)
 DATA_RULES: Final = 14  # COMPAT(0.11.0)
 """The feature level at which this release's rules for data begin."""
 
+EXPECTED_PORTS: Final = 14  # COMPAT(0.11.0)
+"""The feature level from which a task must listen on undeclared ports too before it is ready."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like the last release, for testing upgrades."""
 

@@ -220,7 +220,7 @@ async def test_failed_import_into_an_image_volume_is_reported(project):
 
 
 async def test_redis_that_had_no_volume_gets_its_last_dump_with_its_next_update(project):
-    server = b"#!/bin/sh\ntrap 'echo saved >>/data/dump.rdb; exit 0' TERM\ntouch /data/started\nsleep 1000 & wait\n"
+    server = b"#!/bin/sh\ntrap 'echo saved >>/data/dump.rdb; exit 0' TERM\ntouch /data/started\nhttpd -fp 6379 & wait\n"
     files = [directory("data"), Entry("redis-server", server, 0o755)]
     project.registry.add("library/redis", "8", busybox_image(files=files, Cmd=["/redis-server"]))
     text = "services: {app: {image: 'redis:8', environment: [A=%d], deploy: {update_config: {monitor: 100ms}}}}"

@@ -34,6 +34,9 @@ wget -qO /dev/null http://app:5000/ 2> /dev/null && echo HTTP/1.0 200 OK || echo
 echo
 """
 WORKER = f"""services: {{worker: {{image: "{IMAGE}", stop_signal: SIGKILL, command: "$COMMAND"}}}}"""
+SLOW = f"""services:
+  api: {{image: "{IMAGE}", stop_signal: SIGKILL, command: "sh -c 'sleep $DELAY; exec httpd -f -p 5000'"}}
+"""
 
 
 async def deploy(swarm, file, stack, *flags, **environ):
@@ -79,14 +82,26 @@ async def stop_worker(swarm, file):
     return failed.err
 
 
+async def slow_down_backend(swarm, file):
+    """Update a backend without a check or a port, so that it listens after 12 s. Return its new task."""
+    for delay_s in (0, 12):
+        done = await deploy(swarm, file, "slow", DELAY=str(delay_s))
+        assert done.status == 0, done.err
+    return (await only_task(swarm, "slow_api"))[0]
+
+
 async def test_a_deploy_that_stops_what_worked_is_undone(tmp_path):
     (site := tmp_path / "site.yml").write_text(SITE)
     (tmp_path / "forward.sh").write_text(FORWARD)
     (worker := tmp_path / "worker.yml").write_text(WORKER)
+    (slow := tmp_path / "slow.yml").write_text(SLOW)
     async with OverlaySwarm(1) as swarm, asyncio.TaskGroup() as group:  # at once, since each mostly waits
         on_loopback = group.create_task(break_backend(swarm, site, "loopback", 8081, "127.0.0.1:5000"))
         on_other_port = group.create_task(break_backend(swarm, site, "moved", 8082, "5001"))
         stopped = group.create_task(stop_worker(swarm, worker))
+        slowed = group.create_task(slow_down_backend(swarm, slow))
+    task = slowed.result()
+    assert task.listening_ports == (5000,) and task.ready_since - task.status_at > 10
     assert "port 5000 is open on loopback only" in on_loopback.result()
     assert "published port 8082 responds with 502 instead of 200" in on_other_port.result()
     assert "exited with code 0, but the previous version kept running" in stopped.result()

@@ -1,4 +1,4 @@
-"""Readiness inferred from a task's target ports: when to probe them, and how long to wait for a listener. Pure."""
+"""Readiness inferred from a task's ports: when to probe them, and how long to wait for a listener. Pure."""
 
 from __future__ import annotations
 
@@ -6,15 +6,14 @@ import math
 from collections.abc import Collection, Iterable
 from typing import Final
 
-from swarmpy.model.networking.endpoints import PortHistory, TargetPort, Transport
+from swarmpy.model.networking.endpoints import EPHEMERAL_PORTS, LISTEN_TIMEOUT_S, PortHistory, TargetPort, Transport
 
 DEFAULT_WAIT_S: Final = 30.0
 SHORT_WAIT_S: Final = 5.0
 """Timeout for a port that is probably unused, such as 443 on a server that has no certificate yet."""
 
-SERVED_WAIT_S: Final = 300.0
 SERVED_SHORT_WAIT_S: Final = 120.0
-"""Timeout for a port on which the task's predecessor listened. An update that did not wait would lose requests."""
+"""Timeout for a port on which the task's predecessor listened, once the task listens on another port."""
 
 FIRST_INTERVAL_S: Final = 0.010
 STARTING_INTERVAL_S: Final = 0.250
@@ -88,7 +87,31 @@ class ListeningPortTracker:
         if history is None:  # unknown history: earlier tasks may have listened on any of the ports
             return self._serving_since_s + SHORT_WAIT_S
         if not closed.isdisjoint(history.served):
-            return min(self._started_s + SERVED_WAIT_S, self._serving_since_s + SERVED_SHORT_WAIT_S)
+            return min(self._started_s + LISTEN_TIMEOUT_S, self._serving_since_s + SERVED_SHORT_WAIT_S)
         if closed.issubset(history.unused):
             return self._started_s + SHORT_WAIT_S
         return min(self._started_s + DEFAULT_WAIT_S, self._serving_since_s + SHORT_WAIT_S)
+
+
+class ExpectedPortTracker:
+    """Tracks whether a container listens where the leader expects it to, by a `PortHistory`. Times are monotonic."""
+
+    def __init__(self, target_ports: Iterable[int], started_s: float) -> None:
+        self._target_ports, self._started_s = frozenset(target_ports), started_s
+        self._listening_since_s = math.inf
+
+    def find_problem(self, history: PortHistory | None, listening: Collection[int], now_s: float) -> str:
+        """Return what the task still has to do, given its non-loopback ports; empty once the wait is over."""
+        if history is None or now_s >= self._started_s + history.listen_timeout_s:
+            return ""
+        if history.awaits_any_port:
+            return "" if listening else "the database does not listen on a port yet"
+        lasting = {port for port in listening if port not in EPHEMERAL_PORTS}
+        if lasting:
+            self._listening_since_s = min(self._listening_since_s, now_s)
+        # A port that the earlier tasks did not have is probably the new number of the missing port.
+        has_moved = not lasting <= {*history.expected, *self._target_ports}
+        missing = ", ".join(str(port) for port in history.expected if port not in lasting)
+        if not missing or now_s >= self._listening_since_s + (DEFAULT_WAIT_S if has_moved else SERVED_SHORT_WAIT_S):
+            return ""
+        return f"it does not listen on port {missing} yet, as earlier tasks did"

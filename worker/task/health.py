@@ -73,6 +73,7 @@ class TaskHealth:
     closed_ports: tuple[TargetPort, ...] = ()  # no listener yet
     other_listeners: str = ""  # where the program listens instead of on `closed_ports`
     may_still_open: bool = False  # its image exposes one of `closed_ports`
+    missing_listener: str = ""  # the message while it does not listen where it is expected to; from `StartMonitor`
     smoke_test: tuple[SmokeTest, HostPort] | None = None  # the test and its port; None once it has passed
     awaits_smoke_test: bool = False  # not ready until the smoke test passes, even if its own checks pass
     smoke_test_failure: str = ""
@@ -120,6 +121,9 @@ class TaskHealth:
             message = self.other_listeners
             reason = Reason.AWAITS_EXPOSED_PORT if self.may_still_open else Reason.LISTENS_ELSEWHERE
             problem = problem and f"{problem}; {message}"
+        if ready and self.missing_listener:
+            ready, problem = False, f"{self.missing_listener}; {message}" if reason else self.missing_listener
+            reason = reason or Reason.AWAITS_LISTENER
         return Readiness(ready, message, problem, reason.value, closed_ports)
 
     def _without_program(self, missing: MissingProgram) -> Readiness:

@@ -66,8 +66,8 @@ class HealthMonitor:
         self._on_health = on_health
         self._contact = contact
         self._prober = TaskProber(operations, clock)
-        smoke_tester = SmokeTester(operations, self._prober, clock, self._publish)
-        self._ports = PortMonitor(self._prober, smoke_tester, clock, self._publish)
+        smoke_tester = SmokeTester(operations, self._prober, clock, self.publish)
+        self._ports = PortMonitor(self._prober, smoke_tester, clock, self.publish)
 
     def watch(self, tracked: TrackedTask, *, again_s: float = RETRY_DELAY_S) -> None:
         """Start probing a running task. A task without checks is healthy and ready immediately.
@@ -76,7 +76,7 @@ class HealthMonitor:
             again_s: delay before retrying if the task's check configuration cannot be read.
         """
         if tracked.stop.failure:
-            self._publish(tracked)
+            self.publish(tracked)
             return
         executor = self._operations.required_executor(tracked)
         try:
@@ -117,7 +117,7 @@ class HealthMonitor:
     async def _watch_later(self, tracked: TrackedTask, delay_s: float) -> None:
         await self._clock.sleep(delay_s)
         self.watch(tracked, again_s=min(2 * delay_s, _MAX_RETRY_DELAY_S))
-        self._publish(tracked)
+        self.publish(tracked)
 
     def stop_watching(self, tracked: TrackedTask) -> None:
         """Stop probing a task that has exited or is stopping, since its checks would fail."""
@@ -224,7 +224,7 @@ class HealthMonitor:
             await self._clock.sleep(delay_s)
         cause = tracked.health.node_fault or "the runtime does not respond"
         tracked.health.obstacle = f"its node cannot run its health check: {cause}"
-        self._publish(tracked)
+        self.publish(tracked)
 
     async def _is_stranded(self, tracked: TrackedTask) -> bool:
         """Return whether a task that is stopped now would stay down until the managers return."""
@@ -265,7 +265,7 @@ class HealthMonitor:
         elif verdict is HealthState.STARTING:
             health.not_ready_reason, health.reason = NOT_HEALTHY_PREFIX + output, Reason.NOT_HEALTHY_YET
             self._publish_slow_start(tracked)
-        self._publish(tracked)
+        self.publish(tracked)
         if verdict is not before:
             self._on_health(tracked.assignment, verdict)
 
@@ -279,9 +279,10 @@ class HealthMonitor:
 
     def _on_readiness(self, tracked: TrackedTask, verdict: HealthState, output: str) -> None:
         tracked.health.record_readiness(verdict, output)
-        self._publish(tracked)
+        self.publish(tracked)
 
-    def _publish(self, tracked: TrackedTask) -> None:
+    def publish(self, tracked: TrackedTask) -> None:
+        """Report a task's readiness after its `TaskHealth` has changed."""
         if tracked.process is not Process.RUNNING:
             return
         missing = tracked.health.missing

@@ -389,8 +389,8 @@ class TaskOperations:
             since = status.ready_since if status.ready else self._clock.now()
         else:  # an unhealthy task that keeps running is still evidence that its version has worked
             since = status.ready_since if tracked.health.is_tolerated else 0.0
-        tracked.was_discoverable |= found.ready or bool(found.closed_ports) or found.is_last_resort
         self.publish(tracked, state=TaskState.RUNNING, ready_since=since, **found._asdict())
+        tracked.was_discoverable |= tracked.status.is_discoverable
 
     async def _signal(self, tracked: TrackedTask) -> None:
         delivered = await self._send_signal(tracked, self.required_executor(tracked).stop_signal(tracked.assignment))

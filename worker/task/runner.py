@@ -374,14 +374,14 @@ class TaskRunner:
             tracked.process = Process.ABSENT
 
     def _watch(self, tracked: TrackedTask) -> None:
+        if self._starts is not None and self._group is not None:
+            self._starts.watch(self._group, tracked, self._operations.publish, self.health_monitor.publish)
         self.health_monitor.watch(tracked)
         self._record_start_end(tracked, None)
         if self._group is not None and tracked.status.kept_files:
             self._group.create_task(self._stop_if_hung(tracked))
         if tracked.restart.is_in_progress and tracked.status.state is TaskState.RUNNING:
             self._operations.publish_running(tracked)
-        if self._starts is not None and self._group is not None:
-            self._group.create_task(self._starts.watch(tracked, self._operations.publish))
 
     def _record_start_end(self, tracked: TrackedTask, before: TaskStatus | None) -> None:
         if self._group is not None and (at := self._files.start_end(tracked, before)):

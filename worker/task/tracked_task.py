@@ -247,7 +247,7 @@ def recover_task(
     tracked.first_start = FirstStartState(record.first_start_until, record.has_new_data, status.half_initialized)
     tracked.restart.phase = RestartPhase.STARTING if record.is_restarting else RestartPhase.NONE
     tracked.restart.request = UserRequest.STOP if record.is_interrupted else UserRequest.NONE
-    tracked.was_discoverable = status.ready or bool(status.closed_ports) or status.is_last_resort
+    tracked.was_discoverable = status.is_discoverable
     tracked.withdrawn_s = now_s if tracked.is_withdrawn else None
     tracked.health = _recover_health(record, status, now_s)
     if record.status.state.is_stopped:

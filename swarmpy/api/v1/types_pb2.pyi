@@ -731,14 +731,23 @@ class PortHistory(_message.Message):
     UNUSED_FIELD_NUMBER: _builtins.int
     PROBATION_S_FIELD_NUMBER: _builtins.int
     SMOKE_TEST_FIELD_NUMBER: _builtins.int
+    EXPECTED_FIELD_NUMBER: _builtins.int
+    AWAITS_ANY_PORT_FIELD_NUMBER: _builtins.int
+    LISTEN_TIMEOUT_S_FIELD_NUMBER: _builtins.int
     probation_s: _builtins.float
     """how long the task must keep listening before it is ready"""
+    awaits_any_port: _builtins.bool
+    listen_timeout_s: _builtins.float
     @_builtins.property
     def served(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     @_builtins.property
     def unused(self) -> _containers.RepeatedCompositeFieldContainer[Global___TargetPort]: ...
     @_builtins.property
     def smoke_test(self) -> Global___SmokeTest: ...
+    @_builtins.property
+    def expected(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """the TCP ports, declared or not, on which a container must listen before it is ready"""
+
     def __init__(
         self,
         *,
@@ -746,10 +755,13 @@ class PortHistory(_message.Message):
         unused: _abc.Iterable[Global___TargetPort] | None = ...,
         probation_s: _builtins.float = ...,
         smoke_test: Global___SmokeTest | None = ...,
+        expected: _abc.Iterable[_builtins.int] | None = ...,
+        awaits_any_port: _builtins.bool = ...,
+        listen_timeout_s: _builtins.float = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["smoke_test", b"smoke_test"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["probation_s", b"probation_s", "served", b"served", "smoke_test", b"smoke_test", "unused", b"unused"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["awaits_any_port", b"awaits_any_port", "expected", b"expected", "listen_timeout_s", b"listen_timeout_s", "probation_s", b"probation_s", "served", b"served", "smoke_test", b"smoke_test", "unused", b"unused"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

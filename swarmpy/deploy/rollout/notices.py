@@ -121,6 +121,9 @@ def _to_notice(rollout: Rollout, problem: _Problem, waited_s: float) -> Notice:
 def _outlook(rollout: Rollout, task: Task, waited_s: float) -> Iterator[str]:
     """Yield advice on a stuck task: whether the old version serves, what happens next, and how to abort the update."""
     service = rollout.service
+    if task.awaits_listener:
+        yield "Still waiting. If it is not meant to listen, this wait ends by itself, and fails nothing."
+        return
     if not is_rolling_out(service) or service.previous_spec is None:
         yield "Still waiting. If this is a mistake, press Ctrl-C, fix it and try again."
         return
@@ -145,6 +148,8 @@ def _has_lost_a_port(rollout: Rollout, task: Task) -> bool:
 def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
     if rollout.progress.note:
         yield _Problem(_Kind.BLOCKED, rollout.progress.note)
+    if (verdict := rollout.service.current_verdict) is not None and verdict.reason == Reason.AWAITS_LISTENER:
+        yield _Problem(_Kind.BLOCKED, verdict.message)
     if rollout.last_exits:
         last = rollout.last_exits[-1]
         yield _Problem(_Kind.EXITED, last.exit_reason, last)

@@ -15,6 +15,10 @@ from swarmpy.model.base import Model
 from swarmpy.model.networking.mesh import MeshConfig, MeshPeer
 from swarmpy.model.networking.network import NetworkAddress, NetworkRow
 
+EPHEMERAL_PORTS: Final = range(32768, 61000)
+"""Linux's default range for a socket that asks for any port. The next process is unlikely to get the same port."""
+LISTEN_TIMEOUT_S: Final = 300.0
+"""How long a new task may take to listen where its predecessor did, unless its service sets a deadline."""
 WAKE_TIMEOUT_S: Final = 60
 """How long a client waits for a task of a service that scales to zero, or is being updated."""
 WAKE_CLIENTS_PER_S: Final = 400
@@ -157,12 +161,18 @@ class PortHistory(Model, frozen=True):
 
     A task without a health check becomes ready only once it has kept running for `probation_s` after opening its ports.
     With or without a health check, the task must also pass `smoke_test`, if that is set.
+
+    A container must also listen on the `expected` TCP ports or, with `awaits_any_port`, on any port. These need not be
+    target ports. Its node waits for that for at most `listen_timeout_s`. See `manager/policy/expected_ports.py`.
     """
 
     served: tuple[TargetPort, ...] = ()
     unused: tuple[TargetPort, ...] = ()
     probation_s: float = 0.0
     smoke_test: SmokeTest | None = None
+    expected: tuple[int, ...] = ()
+    awaits_any_port: bool = False
+    listen_timeout_s: float = 0.0
 
 
 class HostPort(Model, frozen=True):

@@ -78,6 +78,10 @@ THUMBNAIL_CACHE: Final = "Thumbs.db"
 
 _SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server)
 _REDIS_TOOLS: Final = re.compile(r"(redis|valkey)-(cli|sentinel|benchmark|check-aof|check-rdb)|sleep|tail|true|echo")
+_LOCAL_ONLY: Final = re.compile(
+    r"--skip.networking|--port[ =]0\b|(--bind\S*|listen.addresses)[ =]['\"]*(127\.|localhost|['\"]| |$)"
+)
+"""The options with which a database server listens only on loopback or on a Unix socket."""
 _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
 _SHELL_OPERATORS: Final = re.compile(r"[;&|\n]")
 DATABASE_PATHS: Final = ("/var/lib/", "/data/", "/bitnami/")
@@ -183,6 +187,15 @@ def runs_only_server(spec: ServiceSpec) -> bool:
     if DATABASE_LABEL in spec.labels or (spec.omitted is not None and spec.omitted.is_image_built):
         return _is_built_to_serve(spec)
     return is_official(_repository(spec))
+
+
+def starts_network_server(spec: ServiceSpec) -> bool:
+    """Return whether a service starts a database server that will listen on the network, as far as its spec shows."""
+    container = spec.task.container
+    if server_engine(spec) is None or _LOCAL_ONLY.search(" ".join(_command_words(container))):
+        return False
+    program = _only_program(container)
+    return program in _SERVERS or (program == "" and (DATABASE_LABEL not in spec.labels or _is_built_to_serve(spec)))
 
 
 def _is_built_to_serve(spec: ServiceSpec) -> bool:

@@ -64,7 +64,8 @@ class TaskStatus(Model, frozen=True):
     `closed_ports` are the target ports on which the task has not listened yet. A task with a health or readiness check
     reports closed ports only while it is ready. If its program listens elsewhere, `reason` is LISTENS_ELSEWHERE, and
     `message` says where. The reason is AWAITS_EXPOSED_PORT instead if the image exposes a closed port, since the
-    program may still open that port.
+    program may still open that port. With AWAITS_LISTENER, only a missing listener keeps the task from being ready;
+    see `PortHistory`.
 
     `reason` is the `Reason` value for `error` or `not_ready_reason`, if one applies. `oom_kills` counts the task's
     processes that the kernel has killed for lack of memory.
@@ -80,7 +81,7 @@ class TaskStatus(Model, frozen=True):
 
     `local_restarts` is None unless the node has restarted the task in place.
 
-    `listening_ports` are the TCP ports on which a container was first seen to listen on a non-loopback address. Until
+    `listening_ports` are the TCP ports on which a container was last seen to listen on a non-loopback address. Until
     `has_listened` is set, the field holds the container's loopback ports instead.
 
     `health_action` is the node's decision about an unhealthy task. With `is_last_resort`, the task gets traffic only
@@ -138,6 +139,11 @@ class TaskStatus(Model, frozen=True):
             hidden_files=sanitize_text(self.hidden_files),
             local_restarts=history and msgspec.structs.replace(history, error=sanitize_text(history.error)),
         )
+
+    @property
+    def is_discoverable(self) -> bool:
+        """Whether clients can find a running task with this status. See `Task.is_discoverable`."""
+        return self.ready or bool(self.closed_ports) or self.is_last_resort or self.reason == Reason.AWAITS_LISTENER
 
     @property
     def size_bytes(self) -> int:
@@ -412,7 +418,12 @@ class Task(Model, frozen=True):
     def is_discoverable(self) -> bool:
         """Whether DNS names resolve to the task: it is ready, waits only for its ports, or is a last resort."""
         running = self.desired_state == _RUNNING and self.state == _RUNNING
-        return running and (self.ready or bool(self.closed_ports) or self.is_last_resort)
+        return running and (self.ready or bool(self.closed_ports) or self.is_last_resort or self.awaits_listener)
+
+    @property
+    def awaits_listener(self) -> bool:
+        """Whether the task would be ready if it listened where it is expected to. Its node limits that wait."""
+        return self.status_reason == Reason.AWAITS_LISTENER
 
     @property
     def serves_no_port(self) -> bool:

@@ -60,7 +60,8 @@ class VersionVerdict(Model, frozen=True):
     """Whether version `spec_version` of a service works. Read it through `Service.current_verdict`.
 
     Attributes:
-        reason: the `Reason` value of a bad verdict. A good verdict has NO_TASKS if there was nothing to judge.
+        reason: the `Reason` value of a bad verdict. A good verdict has NO_TASKS if there was nothing to judge. A
+            pending verdict has AWAITS_LISTENER, and a message, while a dependency's start excuses its failures.
         message: the cause of a bad verdict, and the command that the user should run next.
         decided_at: the Unix time since which the verdict has had this state.
         updated_at: the service's `updated_at` when it was judged. Any later change, such as scaling, is judged again.

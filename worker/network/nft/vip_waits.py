@@ -19,7 +19,7 @@ from ipaddress import IPv4Address
 from typing import Final
 
 from swarmpy.errors import SwarmError
-from swarmpy.model.networking.endpoints import WAKE_TIMEOUT_S
+from swarmpy.model.networking.endpoints import LISTEN_TIMEOUT_S
 from swarmpy.worker.machine.netfilter.batch import (
     NetfilterHook,
     NftBaseChain,
@@ -68,7 +68,7 @@ class VipWaitTable:
             backend.
     """
 
-    def __init__(self, sock: Netfilter, service_id: str, *, timeout_s: float = WAKE_TIMEOUT_S) -> None:
+    def __init__(self, sock: Netfilter, service_id: str, *, timeout_s: float = LISTEN_TIMEOUT_S) -> None:
         self._sock = sock
         self._service_id = service_id
         self._timeout_s = timeout_s

@@ -11,20 +11,31 @@ from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.policy.health import is_being_judged
 from swarmpy.manager.policy.history import current_entry, earlier_versions
-from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, STACK_DEPLOYS, TASKS
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
+from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun
 from swarmpy.model.deploys.history import VersionOutcome
+from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.networking.endpoints import HostPort, TargetPort
 from swarmpy.model.spec.rollout import RolloutPolicy
-from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, OmittedSettings, PortSpec, UpdateConfig
-from swarmpy.model.states import FailureAction, NodeState, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.spec.service_spec import (
+    STACK_LABEL,
+    ContainerSpec,
+    EndpointSpec,
+    OmittedSettings,
+    PortSpec,
+    TaskSpec,
+    UpdateConfig,
+)
+from swarmpy.model.states import FailureAction, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
+from swarmpy.model.storage.restore_point import SavedService
 from swarmpy.model.workload.service import version_id
 from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
 from tests.support.clock import FakeClock, settle
 from tests.support.cluster import FakeCluster, TaskBehavior, random_source, run_control_loops, service_spec
-from tests.support.store import running_store
+from tests.support.store import put, running_store
 
 PENDING, GOOD, BAD = VerdictState
 PORT = EndpointSpec(ports=(PortSpec(target=80, published=8080),))
@@ -288,6 +299,53 @@ async def test_failures_do_not_count_while_a_dependency_restarts(is_probe):
         await world.run(2)
         crashes = exits(1, when=lambda task: not world.cluster.running("db"))
         await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value, until_s=45) if is_probe else crashes)
+        assert (await world.decided(2, within_s=120))[0].state is GOOD
+
+
+def listens_after(delay_s):
+    return lambda task, uptime_s: {**serves(task, uptime_s), "has_listened": uptime_s >= delay_s}
+
+
+async def deploy_behind_proxy(world, backend, *, depends_on=("api",)):
+    """Start a stack's first deploy: a backend without a check or a port, and a proxy that fails until it listens."""
+
+    def proxy(task, uptime_s):
+        is_up = any(other.has_listened for other in world.cluster.tasks("api"))
+        return (serves if is_up else stalls(Reason.SMOKE_TEST_FAILED.value))(task, uptime_s)
+
+    run = DeployRun(phase=DeployPhase.APPLYING, dependencies=(SavedService("web", after=depends_on),))
+    await put(world.store, STACK_DEPLOYS, StackDeploy(id="first", stack="shop", run=run))
+    template = TaskSpec(runtime=Runtime.CONTAINER, container=ContainerSpec(image="app:0"))
+    await world.deploy(backend, "api", endpoint=EndpointSpec(), task=template)
+    await world.deploy(proxy)
+
+
+async def test_a_proxy_waits_for_a_dependency_that_has_yet_to_listen_and_says_so():
+    async with new_world() as world:
+        await world.cluster.add_nodes("b")
+        await deploy_behind_proxy(world, listens_after(75))
+        await world.run(70)
+        assert world.verdict().message == "waiting for api, which it depends on, to listen on a port"
+        assert (await world.decided())[0].state is GOOD
+        assert len(world.cluster.tasks("web")) == 1, "no node is blamed"
+
+
+@pytest.mark.parametrize(("depends_on", "earliest_s", "latest_s"), [(("api",), 300, 340), ((), 0, 31)])
+async def test_a_service_that_never_listens_excuses_only_its_dependents_and_not_for_ever(
+    depends_on, earliest_s, latest_s
+):
+    async with new_world() as world:
+        await deploy_behind_proxy(world, serves, depends_on=depends_on)
+        verdict, seconds = await world.decided(within_s=latest_s)
+        assert (verdict.state, verdict.reason) == (BAD, Reason.SMOKE_TEST_FAILED) and seconds >= earliest_s
+
+
+async def test_failures_do_not_count_while_a_start_first_dependency_awaits_a_listener():
+    async with serving_world() as world:
+        await world.deploy(serves, "api", update=START_FIRST)
+        await world.run(15)
+        await world.deploy(stalls(Reason.AWAITS_LISTENER.value, until_s=60), "api", update=START_FIRST)
+        await world.deploy(stalls(Reason.SMOKE_TEST_FAILED.value, until_s=65))
         assert (await world.decided(2, within_s=120))[0].state is GOOD
 
 

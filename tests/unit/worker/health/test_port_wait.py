@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from swarmpy.model.networking.endpoints import PortHistory, TargetPort, Transport
+from swarmpy.model.networking.endpoints import LISTEN_TIMEOUT_S, PortHistory, TargetPort, Transport
 from swarmpy.worker.health.port_wait import (
     DEFAULT_WAIT_S,
     READY_INTERVAL_S,
     SERVED_SHORT_WAIT_S,
-    SERVED_WAIT_S,
     SHORT_WAIT_S,
     STARTING_INTERVAL_S,
     ListeningPortTracker,
@@ -38,7 +37,7 @@ def ready_after(ports, listening, history):
         ((DNS,), (), FIRST_TASK, SHORT_WAIT_S),
         ((HTTP,), (), PortHistory(unused=(HTTP,)), SHORT_WAIT_S),
         ((HTTP, HTTPS), (), PortHistory(unused=(HTTPS,)), DEFAULT_WAIT_S),
-        ((HTTP,), (), PortHistory(served=(HTTP,)), SERVED_WAIT_S),
+        ((HTTP,), (), PortHistory(served=(HTTP,)), LISTEN_TIMEOUT_S),
         ((HTTP, HTTPS), (HTTP,), PortHistory(served=(HTTP, HTTPS)), SERVED_SHORT_WAIT_S),
         ((HTTP, HTTPS), (HTTP,), PortHistory(served=(HTTP,), unused=(HTTPS,)), SHORT_WAIT_S),
         ((DNS,), (), PortHistory(served=(DNS,)), SERVED_SHORT_WAIT_S),

@@ -30,6 +30,7 @@ from swarmpy.worker.task.manager_contact import ManagerContact
 from swarmpy.worker.task.oom_watcher import INTERVAL_S, watch_oom_kills
 from swarmpy.worker.task.operations import OOM_BLAME_S, WaitForDisk
 from swarmpy.worker.task.runner import TaskEvents, TaskRunner
+from swarmpy.worker.task.start_monitor import StartMonitor
 from tests.support.clock import FakeClock, settle
 from tests.support.dispatcher import service_version
 from tests.support.task_executor import ScriptedExecutor
@@ -79,6 +80,7 @@ async def runner_harness(
     checks: TaskHealthChecks | None = None,
     wait_for_disk: WaitForDisk | None = None,
     probes: dict[str, ProbeResult] | None = None,
+    starts: Callable[[FakeClock], StartMonitor] | None = None,
     **found: ExistingTaskProcess,
 ) -> AsyncIterator[RunnerHarness]:
     clock, executor = FakeClock(), ScriptedExecutor()
@@ -89,7 +91,8 @@ async def runner_harness(
     executor.probes.update(probes or {})
     timers = Timers(clock)
     runner = TaskRunner(
-        executors={Runtime.PROCESS: executor},
+        executors={Runtime.CONTAINER if starts else Runtime.PROCESS: executor},
+        starts=starts(clock) if starts else None,
         journal=journal,
         timers=timers,
         clock=clock,

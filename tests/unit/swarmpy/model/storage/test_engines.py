@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from swarmpy.compose.convert import convert
 from swarmpy.compose.files.load import load
-from swarmpy.model.storage.engines import DATABASE_LABEL, database_base, runs_only_server
+from swarmpy.model.storage.engines import DATABASE_LABEL, database_base, runs_only_server, starts_network_server
 from swarmpy.model.storage.image_volumes import engine_volumes
 from swarmpy.model.workload.update_defaults import has_new_image_for_data, is_database
 
@@ -119,3 +119,24 @@ def test_a_version_variable_does_not_make_an_application_a_database():
     application, database = built(["REDIS_VERSION=6.1"], ["php-fpm"]), built(["MYSQL_VERSION=9"], ["mysqld"])
     assert not is_database(application) and not runs_only_server(application)
     assert is_database(database) and runs_only_server(database)
+
+
+@pytest.mark.parametrize(
+    ("keys", "expected"),
+    [
+        ("image: mariadb", True),
+        ("image: bitnami/postgresql", True),
+        ("image: postgres, command: postgres -c listen_addresses=*", True),
+        ("image: redis, command: redis-server --port 6380 --bind 0.0.0.0", True),
+        ("image: postgres, command: postgres -c listen_addresses=", False),
+        ("image: mariadb, command: --skip-networking", False),
+        ("image: mysql, command: --bind-address=127.0.0.1", False),
+        ("image: redis, command: redis-server --port 0 --unixsocket /run/redis.sock", False),
+        ("image: postgres, command: sleep infinity", False),
+        ("image: postgres, command: sh -c 'while sleep 60; do pg_dump -h db -U postgres; done'", False),
+        ("image: postgres, entrypoint: /backup.sh", False),
+        ("image: nginx", False),
+    ],
+)
+def test_services_that_start_a_database_on_the_network(keys, expected):
+    assert starts_network_server(spec_of(keys)) is expected
