@@ -17,7 +17,7 @@ from swarmpy.manager.api.rename_checks import rename_conflicts
 from swarmpy.manager.api.rollout_checks import check_canary_endpoints
 from swarmpy.manager.api.route_options import option_conflicts
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
-from swarmpy.manager.api.scale_checks import check_database_replicas
+from swarmpy.manager.api.scale_checks import check_replicas
 from swarmpy.manager.api.secret_variables import variable_problems
 from swarmpy.manager.api.service_checks import check_feature_levels, port_conflicts
 from swarmpy.manager.images.limits import check_image_exists
@@ -93,7 +93,7 @@ def _service_conflicts(
         yield from permission_problems(spec, stored, [node.description.capabilities for node in view.all(NODES)])
     if stored is None or stored.task.container.image != spec.task.container.image:
         yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)
-    yield from _raised("mode.replicas", check_database_replicas, view, before, spec)
+    yield from _raised("mode.replicas", check_replicas, view, before, spec)
     if before is None:
         return
     yield from _raised("release", check_canary_endpoints, before, spec)

@@ -14,6 +14,7 @@ from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.backup_checks import backup_warnings
 from swarmpy.manager.api.conflicts import find_conflicts
 from swarmpy.manager.api.route_limits import check_deploy_routes
+from swarmpy.manager.api.service_checks import preview_warnings
 from swarmpy.manager.policy.port_access import port_notes
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, SECRETS, SERVICES, VOLUME_TRANSFERS, Table
 from swarmpy.manager.store.view import StoreView
@@ -21,6 +22,7 @@ from swarmpy.manager.volumes.data_moves import data_image, renamed_stack_notes, 
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.single_writers import overlap_notes
 from swarmpy.model.access.users import Role
+from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.deploys.deploy_limits import check_deploy_size
 from swarmpy.model.deploys.single_writers import with_one_writer
@@ -70,13 +72,14 @@ def review_spec(
     `view` must include the rows that are hidden from the caller.
 
     Raises:
-        SwarmError: PERMISSION_DENIED without the deployer role on the spec's stack.
+        SwarmError: PERMISSION_DENIED without the deployer role on the spec's stack; for scaling, the operator role.
     """
     caller, stack = current_caller(), spec.labels.get(STACK_LABEL, "")
-    if not caller.may(Role.DEPLOYER, stack):
-        raise caller.denied(f"deploy {table.noun} {spec.name}", Role.DEPLOYER, stack)
     named = view.find(table, "name", spec.name)
-    before = next((row for row in named if caller.may(Role.DEPLOYER, row.spec.labels.get(STACK_LABEL, ""))), None)
+    role = Role.OPERATOR if table is SERVICES and any(is_scaling(row.spec, spec) for row in named) else Role.DEPLOYER
+    if not caller.may(role, stack):  # the error is the same for both roles, so that it confirms no guess at a spec
+        raise caller.denied(f"deploy {table.noun} {spec.name}", Role.DEPLOYER, stack)
+    before = next((row for row in named if caller.may(role, row.spec.labels.get(STACK_LABEL, ""))), None)
     needs: list[NeededException] = []
     if table is SERVICES:
         spec, needs = confine(view, caller, spec, before)
@@ -132,7 +135,8 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         fill(response.service, spec)
         if not refusals:
             response.notes.extend(service_notes(view, requested, spec, before))
-            response.warnings.extend(data_warnings(view, spec, None if before is None else before.spec))
+            warnings = data_warnings(view, spec, None if before is None else before.spec)
+            response.warnings.extend(dict.fromkeys((*warnings, *preview_warnings(_shown(view), spec))))
         # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
         # only the digest of an image in the deployer's own stack.
         if not view.find(SERVICES, "name", spec.name):

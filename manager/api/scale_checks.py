@@ -1,11 +1,15 @@
-"""The refusal to run several database servers on one copy of their data, or to add one that starts empty. Pure."""
+"""The replica counts that are refused: more than the nodes can run, and those that endanger a database. Pure."""
 
 from __future__ import annotations
 
+from typing import Final
+
 from swarmpy.errors import precondition
+from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
+from swarmpy.model.placement.desired_slots import explain_placement_mismatch
 from swarmpy.model.placement.shared_volumes import peak_tasks, separate_data_edit
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import ModeKind
@@ -22,6 +26,36 @@ from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_single_replica
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import is_database
+
+MAX_TASKS_PER_NODE: Final = 1000
+"""The limit of one service's tasks, for each node that it may use.
+
+Only reservations make a node full, and most services have none. So without this limit, a node would start a process
+for every replica of a mistyped count.
+"""
+
+
+def check_replicas(view: StoreView, service: Service | None, spec: ServiceSpec) -> None:
+    """Raise FAILED_PRECONDITION if `spec` has too many replicas. `service` is None if it is new."""
+    check_database_replicas(view, service, spec)
+    count = _requested_tasks(spec)
+    # Only a count that rises is checked, so that a swarm that has lost nodes can still update its services.
+    if count <= max(MAX_TASKS_PER_NODE, _requested_tasks(service.spec) if service else 0):
+        return
+    nodes = sum(explain_placement_mismatch(spec.task.placement, node) is None for node in view.all(NODES))
+    if count > (limit := max(nodes, 1) * MAX_TASKS_PER_NODE):
+        fix = "set --max-concurrent to" if spec.mode.kind.is_job else "scale it to"
+        raise precondition(
+            f"service {spec.name} would run {count} tasks at once, and the limit is {MAX_TASKS_PER_NODE} for each node "
+            f"that it may use: {fix} at most {limit}, or add nodes first"
+        )
+
+
+def _requested_tasks(spec: ServiceSpec) -> int:
+    """Return how many tasks start whatever the load is."""
+    if spec.autoscaling and spec.follows_load:
+        return spec.autoscaling.clamp(spec.mode.replicas) if spec.mode.replicas else 0
+    return peak_tasks(spec)
 
 
 def check_database_replicas(view: StoreView, service: Service | None, spec: ServiceSpec) -> None:

@@ -18,7 +18,7 @@ from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.deploys.required_levels import required_levels
 from swarmpy.model.networking.endpoints import PublishMode, ServicePort, Transport, published_ports_conflict
 from swarmpy.model.networking.network import PREDEFINED
-from swarmpy.model.placement.desired_slots import desired_node_ids
+from swarmpy.model.placement.desired_slots import desired_node_ids, explain_placement_mismatch
 from swarmpy.model.placement.required_capabilities import missing_capability_warning, needed_capabilities, provides
 from swarmpy.model.spec.service_spec import NetworkAttachment, ServiceSpec
 from swarmpy.model.states import enum_name
@@ -143,6 +143,15 @@ def service_warnings(view: StoreView, spec: ServiceSpec) -> list[str]:
     before = next((service.previous_spec if service.spec == spec else service.spec for service in named), None)
     warnings += spec_warnings(view, spec, before)
     return [*warnings, *_autoscaling_warnings(spec), *route_warnings(view, spec)]
+
+
+def preview_warnings(view: StoreView, spec: ServiceSpec) -> Iterator[str]:
+    """Yield the warnings that a write of the spec would return, and what the scheduler would report only afterwards."""
+    yield from service_warnings(view, spec)
+    placement = spec.task.placement
+    is_unmet = all(explain_placement_mismatch(placement, node) for node in view.all(NODES))
+    if placement.constraints and is_unmet and not spec.mode.kind.is_global:
+        yield f"no node meets the constraints ({', '.join(placement.constraints)}): the tasks will wait"
 
 
 def _autoscaling_warnings(spec: ServiceSpec) -> Iterator[str]:

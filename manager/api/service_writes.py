@@ -26,7 +26,7 @@ from swarmpy.manager.api.rollout_checks import (
 from swarmpy.manager.api.route_moves import SubPaths, offer_routes, specs_before_latest_deploy, with_routes_taken_back
 from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
-from swarmpy.manager.api.scale_checks import check_database_replicas
+from swarmpy.manager.api.scale_checks import check_replicas
 from swarmpy.manager.api.secret_variables import check_variables
 from swarmpy.manager.api.service_checks import check_feature_levels, check_ports, resolve_networks
 from swarmpy.manager.api.update_effects import resume_update, update_job_runs, without_run_request
@@ -108,7 +108,7 @@ def create_service(
     _check_name(tx, spec)
     warnings, spec = _notes(tx, spec, None, deploy_id), with_one_writer(spec)
     warnings += [*update_warnings(None, spec), *check_backups(tx, None, spec, deploy_id)]
-    check_database_replicas(tx, None, spec)
+    check_replicas(tx, None, spec)
     check_ports(tx, spec, service_id)
     check_renames(tx, spec, None, deploy_id, now_s)
     check_credentials(spec, auth)
@@ -229,7 +229,7 @@ def _check_update(
     check_canary_endpoints(service, spec)
     check_file_changes(service, spec, is_upgrading=cluster_level(tx) < features.DATA_RULES)
     check_route_options(tx, spec, service.spec, in_deploy=bool(deploy_id))
-    check_database_replicas(tx, service, spec)
+    check_replicas(tx, service, spec)
     check_renames(tx, spec, service, deploy_id, now_s, options.empty_directories)
     return [
         *update_warnings(service, spec),

@@ -403,7 +403,7 @@ class Services:
             empty_directories: paths in which no node has files. Mounting one in place of data is a conflict.
 
         Raises:
-            SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the deployer role on the spec's stack.
+            SwarmError: INVALID_ARGUMENT; PERMISSION_DENIED without the role on the spec's stack that the write needs.
         """
         request = pb.CheckSpecRequest(replaced=replaced, empty_directories=empty_directories)
         fill(getattr(request, type(spec).__name__.removesuffix("Spec").lower()), spec)
