@@ -16,6 +16,7 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.operation import Operation, OperationKind
+from swarmpy.model.reports.task_waits import tasks_to_drain
 from swarmpy.model.storage.backup import BackupWork
 
 
@@ -116,15 +117,10 @@ def _describe_refusal(other: Operation) -> str:
 
 
 def _drain(view: StoreView, node: Node) -> Operation | None:
-    """Return the drain operation of a node that still has tasks.
-
-    Return None for a node that is down, because such a node cannot report that its tasks have stopped.
-    """
-    if not node.is_drained or node.is_down:
+    """Return the drain operation of a node that still has tasks."""
+    if not node.is_drained:  # most nodes, whose tasks need not be read
         return None
-    tasks = sorted(
-        (task for task in view.find(TASKS, "node_id", node.id) if task.occupies_node), key=lambda task: task.id
-    )
+    tasks = sorted(tasks_to_drain(node, view.find(TASKS, "node_id", node.id)), key=lambda task: task.id)
     if not tasks:
         return None
     operation = Operation(

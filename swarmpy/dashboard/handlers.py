@@ -15,6 +15,7 @@ import click
 from aiohttp import WSCloseCode, hdrs, web
 from aiohttp.typedefs import Middleware
 
+from swarmpy.cli.flags.field_mapping import replace_fields_with_flags
 from swarmpy.client import SwarmError
 from swarmpy.dashboard import auth
 from swarmpy.dashboard.actions.base import Action, Panel
@@ -25,6 +26,7 @@ from swarmpy.dashboard.rendering import STATIC_DIR, Renderer
 from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.terminal import run_terminal
 from swarmpy.dashboard.time_zones import use_browser_zone
+from swarmpy.errors import InvalidSpecError
 from swarmpy.util.aio.cancellation import race
 
 MAX_REQUEST_BYTES: Final = 64 * 1024
@@ -143,6 +145,9 @@ class PageHandlers:
             return web.json_response({"error": message}, status=error.status)
         except click.UsageError as error:  # actions share the parsers of the command line
             return web.json_response({"error": error.format_message()}, status=HTTPStatus.BAD_REQUEST)
+        except InvalidSpecError as error:  # the page shows a field's label in place of its flag
+            message = replace_fields_with_flags(error, form).message
+            return web.json_response({"error": message}, status=HTTPStatus.BAD_REQUEST)
         except SwarmError as error:
             status = HTTPStatus.SERVICE_UNAVAILABLE if error.retryable else HTTPStatus.BAD_REQUEST
             return web.json_response({"error": error.message}, status=status)
@@ -152,7 +157,7 @@ class PageHandlers:
 
     async def _download_logs(self, request: web.Request) -> web.StreamResponse:
         session, logs = self._session_of(request), LogRequest.from_parameters(await read_form(request))
-        name = _UNSAFE_IN_FILE_NAME.sub("_", logs.ref or logs.stack)[:MAX_FILE_NAME_LENGTH]
+        name = _UNSAFE_IN_FILE_NAME.sub("_", logs.subject)[:MAX_FILE_NAME_LENGTH]
         response = web.StreamResponse(headers={hdrs.CONTENT_DISPOSITION: f'attachment; filename="{name}.log"'})
         response.content_type = "text/plain"
 

@@ -67,6 +67,13 @@ class LogRequest(NamedTuple):
             return cls("", "", grep, since, until, False, at, grep or highlight, requests)
         return cls(ref, stack, grep, since, until, bool(parameters.get("stderr")), at, grep or highlight)
 
+    @property
+    def subject(self) -> str:
+        """What is searched. For requests it has every filter, since the page has no other place that shows them."""
+        if (wanted := self.requests) is None:
+            return self.ref or self.stack
+        return f"Requests to {' in '.join(filter(None, (wanted.route, wanted.service, wanted.stack))) or 'all routes'}"
+
     def period(self, now: float) -> tuple[float, float, float]:
         """Return the request's `since`, `until` and `at` times in Unix seconds, with 0 for a time that is not set.
 

@@ -11,7 +11,7 @@ from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.deploys.history import HistoryEntry, VersionOutcome
 from swarmpy.model.deploys.stack_deploy import DeployResult
-from swarmpy.model.reports.task_waits import find_waits
+from swarmpy.model.reports.task_waits import find_waits, tasks_to_drain
 from swarmpy.model.states import Availability, RunState, TaskState, UpdateState, enum_name
 from swarmpy.model.workload.failures import PATTERN_COUNT, SEPARATE_AFTER_S, recent_failures
 from swarmpy.model.workload.job import Run
@@ -123,7 +123,7 @@ def run_badge(run: Run) -> Badge:
 
 
 def service_badge(mirror: ClusterMirror, service: Service, now: float, issues: Iterable[ClusterIssue]) -> Badge:
-    """Return the badge of a service, given its own `issues`. An update in progress hides no outage."""
+    """Return the badge of a service, given its own `issues`. An unfinished update hides no outage."""
     if service.spec.mode.kind.is_job:
         if task_waits(mirror, service, now):
             return Badge(BadgeColor.WARN, "Waiting for a node")
@@ -134,7 +134,7 @@ def service_badge(mirror: ClusterMirror, service: Service, now: float, issues: I
             return Badge(BadgeColor.WARN, "Stuck")
         return run_badge(service.runs[-1]) if service.runs else Badge(BadgeColor.IDLE, "Scheduled")
     update, counts = update_badge(service), mirror.counts(service)
-    if update is not None and not update.is_problem and counts.desired and not counts.ready:
+    if update is not None and counts.desired and not counts.ready:
         return Badge(BadgeColor.BAD, f"Down, {update.label.lower()}")
     if counts.ready and any(issue.condition == Condition.SERVER_ERRORS for issue in issues):
         return Badge(BadgeColor.BAD, "Failing requests")
@@ -194,7 +194,7 @@ def task_badge(mirror: ClusterMirror, task: Task) -> Badge:
     return Badge(BadgeColor.BUSY if _is_starting(task) else BadgeColor.WARN, label)
 
 
-def node_badge(node: Node) -> Badge:
+def node_badge(mirror: ClusterMirror, node: Node) -> Badge:
     if node.is_away_for_reboot or (node.is_cordoned and not node.is_down):
         return Badge(BadgeColor.WARN, (node.reboot.status_text if node.reboot else node.cordon_reason).capitalize())
     if node.is_down:
@@ -203,6 +203,8 @@ def node_badge(node: Node) -> Badge:
         return Badge(BadgeColor.WARN, node.status_text)
     if node.spec.availability is Availability.ACTIVE:
         return Badge(BadgeColor.GOOD, "Ready")
+    if tasks_to_drain(node, mirror.tasks_on(node.id)):
+        return Badge(BadgeColor.BUSY, "Draining")
     return Badge(BadgeColor.IDLE, "Drained" if node.is_drained else "Paused")
 
 

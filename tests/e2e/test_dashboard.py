@@ -20,9 +20,9 @@ from scripts.cluster.dashboard import run_dashboard
 from swarmpy.client import ConfigSpec, ContainerSpec, Runtime, ServiceMode, ServiceSpec, TaskSpec, UpdateConfig
 from swarmpy.dashboard.time_zones import COOKIE as ZONE_COOKIE
 from swarmpy.model.alerts.receivers import ReceiverKind
-from swarmpy.model.spec.service_spec import STACK_LABEL, Placement
-from swarmpy.model.states import Availability
-from tests.support.browser import isolated_browser, terminal_screen
+from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, Schedule
+from swarmpy.model.states import Availability, ModeKind
+from tests.support.browser import isolated_browser, on_a_phone, terminal_screen
 
 pytestmark = [
     pytest.mark.e2e,
@@ -158,6 +158,8 @@ async def test_change_image(site, page):
     assert "400" in site.errors.pop()
     await page.get_by_label("Image", exact=True).fill(new)
     await page.keyboard.press("Enter")
+    await expect(page.locator("dialog[open] .panel")).to_contain_text("no node runs containers")
+    await page.get_by_role("button", name="Update anyway").click()
     await expect(page.locator("#toasts")).to_contain_text("Updating app")
     assert (await site.client.services.get("app")).service.spec.task.container.image == new
 
@@ -197,6 +199,7 @@ async def test_logs_follow_search_and_outlive_their_service(site, page, tmp_path
     lines = page.locator("#log > div > :last-child")
     await expect(lines).to_have_text(["apple", "banana"])
     await expect(page.locator("#log .fg-1")).to_have_text("apple")
+    await expect(page.get_by_label("Follow")).to_be_visible()
     await page.get_by_label("Search the logs").fill("APP")
     await expect(lines).to_have_text(["apple"])
     with log.open("a") as file:
@@ -252,6 +255,9 @@ async def test_edit_environment_with_a_preview(site, page):
 
     await site.client.services.modify("edited", change)
     await expect(page.locator("#environment dd")).to_have_text("theirs")
+    for label in ("Hide values", "Show values"):  # the draft is kept
+        await page.get_by_role("link", name=label).click()
+        await expect(page.get_by_role("link", name=label)).to_have_attribute("aria-current", "true")
     await page.get_by_role("button", name="Edit").click()
     await page.get_by_role("button", name="Preview").click()
     await expect(page.locator("dialog[open] .panel")).to_contain_text("has changed since you opened")
@@ -265,6 +271,43 @@ async def test_edit_environment_with_a_preview(site, page):
     await page.get_by_role("button", name="Roll back to version 1").click()
     await expect(page.locator("dialog[open] .changes dt")).to_have_text(["environment MODE", "environment OTHER"])
     await site.client.services.remove("edited")
+
+
+async def test_forms_name_their_fields_in_errors_and_warn_first(site, page):
+    await site.client.services.create(shell_service("tuned", "exec sleep 600", replicas=0))
+    await page.goto(f"{site.url}/services/tuned?tab=configuration")
+    for label, value in (("Memory limit", "lots"), ("Reserved memory", "1"), ("Placement constraints", "a")):
+        await page.get_by_role("button", name="Edit").click()
+        await page.get_by_label(label).fill(value)
+        await page.get_by_role("button", name="Preview").click()
+        await expect(page.locator("dialog[open] .form-error")).to_contain_text(f"“{label}")
+        assert "400" in site.errors.pop()
+        await page.get_by_role("button", name="Cancel").click()
+
+    await page.get_by_role("button", name="Edit").click()
+    await page.get_by_label("Reserved CPUs").fill("5000")
+    await page.get_by_label("Placement constraints").fill("node.labels.zone==nowhere")
+    await page.get_by_role("button", name="Preview").click()
+    warnings = ["no node is large enough", "no node meets the constraints"]
+    await expect(page.locator("dialog[open] .panel .banner")).to_contain_text(warnings)
+    await page.get_by_role("button", name="Apply").click()
+
+    await page.get_by_role("button", name="Scale").click()
+    await page.keyboard.type("100000\n")
+    await expect(page.locator("dialog[open] .form-error")).to_contain_text("scale it to at most 1000")
+    assert "400" in site.errors.pop()
+    await page.get_by_role("button", name="Cancel").click()
+    await site.client.services.remove("tuned")
+
+
+async def test_a_jobs_next_run_fits_on_a_phone(site, page):
+    mode = ServiceMode(kind=ModeKind.REPLICATED_JOB, schedule=Schedule("0 0 1 1 *"))
+    task = shell_service("", "true").task
+    await site.client.services.create(ServiceSpec(name="yearly-database-report", task=task, mode=mode))
+    async with on_a_phone(page):
+        await page.goto(f"{site.url}/jobs")
+        await expect(page.locator("[data-label='Next run']")).to_be_in_viewport(ratio=1)
+    await site.client.services.remove("yearly-database-report")
 
 
 async def test_a_receiver_shows_the_result_of_its_test(site, page):
@@ -313,13 +356,21 @@ async def test_terminal_survives_updates_and_ends_with_the_page(site, page):
     await page.get_by_role("link", name="Close", exact=True).click()
     await until(has_ended, what="the shell has ended")
 
+    await page.get_by_role("link", name="shell.2", exact=True).click()
+    await terminal_screen(page)
+    await site.client.services.restart("shell")
+    await expect(page.locator("#task-stopped")).to_be_visible()
+    await expect(page.locator("iframe")).to_have_count(0)
+    await expect(page.locator("#terminal .chips a")).to_have_text(["shell.1", "shell.2"])
 
-async def test_drain_asks_first_and_activate_undoes_it(site, page):
+
+async def test_drain_asks_first_and_activate_undoes_it(site, page, tmp_path):
     async def availability():
         return (await site.client.nodes.get("node3")).spec.availability
 
-    spec = shell_service("pinned", "exec sleep 600")
-    spec = replace(spec, task=replace(spec.task, placement=Placement(("node.hostname==node3",))))
+    spec = shell_service("pinned", 'trap "" TERM; until [ -e "$0" ]; do sleep 0.2; done', str(tmp_path / "stop"))
+    container = replace(spec.task.container, stop_grace_period_s=120)
+    spec = replace(spec, task=replace(spec.task, container=container, placement=Placement(("node.hostname==node3",))))
     await site.client.converge((await site.client.services.create(spec)).service)
     await page.goto(f"{site.url}/nodes")
     await expect(page.locator("#raft tbody tr")).to_have_count(3)
@@ -329,6 +380,10 @@ async def test_drain_asks_first_and_activate_undoes_it(site, page):
     await page.keyboard.press("Enter")  # Cancel has the focus
     assert await availability() is Availability.ACTIVE
     await confirm(page, "Drain", "node update --availability drain node3")
+    await expect(page.locator("#operation-drain")).to_contain_text("waits for")
+    await expect(page.locator("h1 .badge")).to_have_text("Draining")
+    (tmp_path / "stop").touch()
+    await expect(page.locator("h1 .badge")).to_have_text("Drained")
     await site.client.services.remove("pinned")
     assert await availability() is Availability.DRAIN
     await confirm(page, "Activate", "node update --availability active node3")

@@ -7,13 +7,17 @@ import sys
 import aiohttp
 import pytest
 from msgspec.structs import replace
+from playwright.async_api import expect
+from yarl import URL
 
+from scripts.cluster.dashboard import run_dashboard
 from scripts.cluster.processes import is_running
 from swarmpy.client import Client
 from swarmpy.errors import SwarmError
 from swarmpy.model.logs.requests import RequestFilter
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.util.addresses import USER_PORT
+from tests.support.browser import isolated_browser, on_a_phone
 from tests.support.ports import free_port
 from tests.support.swarm import TARGET, Swarm, process_spec
 from tests.support.users import grant, in_stack
@@ -101,6 +105,40 @@ async def test_failed_and_slow_requests_are_found_on_all_nodes_by_those_who_may_
     assert len(await read_as("log-reader", "shop", RequestFilter("shop.test"))) == 1
     await swarm.client.purge_logs("shop_web")
     assert await site.logs() == []
+
+
+@pytest.mark.slow
+@pytest.mark.needs("chromium")
+async def test_the_dashboard_lists_the_requests_of_a_route_that_has_moved(site):
+    swarm, node = site.swarm, site.swarm.manager
+    assert await site.status(node, "/fail-before") == 500
+    spec = (await swarm.client.services.get("shop_web")).service.spec
+    await swarm.client.services.remove("shop_web")
+    await swarm.create(replace(spec, name="shop_next"))
+
+    async def fails():
+        return await site.status(node, "/fail-after") == 500
+
+    async with run_dashboard(node) as (_, link), isolated_browser() as browser:
+        page = await browser.new_page()
+        await page.goto(link)
+        await page.locator(".sidebar").get_by_role("link", name="Routes").click()
+        await page.get_by_role("link", name="Failed and slow requests").click()
+        await expect(page.locator("#log")).to_contain_text("/fail-before", timeout=60_000)
+        await expect(page.get_by_label("Follow")).to_be_hidden()
+
+        await swarm.until(fails, what="the new service has the route")
+        await site.logs("shop.test", "--grep=/fail-after", count=1)
+        await page.get_by_role("link", name="Refresh").click()
+        await expect(page.locator("#log")).to_contain_text("/fail-after", timeout=60_000)
+        async with page.expect_download() as download:
+            await page.get_by_role("button", name="Download").click()
+        assert (await download.value).suggested_filename == "Requests_to_shop.test.log"
+
+        async with on_a_phone(page):
+            await page.goto(str(URL(link).with_path("/logs").with_query(service="shop_next")))
+            await expect(page.get_by_role("link", name="Failed and slow requests")).to_be_visible()
+            assert (await page.get_by_label("Task", exact=True).bounding_box())["width"] >= 200
 
 
 async def test_swarmpyd_replaces_haproxy_and_finds_the_old_process_after_a_restart(site):

@@ -22,6 +22,7 @@ from swarmpy.dashboard.rendering import XTERM_FILE
 from swarmpy.dashboard.shared.commands import DEFAULT_USER
 from swarmpy.model.access.settings import AccessSpec
 from swarmpy.model.networking.route import EdgeSpec
+from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import NodeRole
 from swarmpy.util.addresses import USER_PORT
 from tests.support.browser import isolated_browser, terminal_screen
@@ -192,6 +193,23 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
         await expect(page).to_have_title("Sign in · swarmpy")
     await admin.get_by_role("button", name="Sign out").click()
     await expect(admin).to_have_title("Sign in · swarmpy")
+    await assert_an_operator_is_warned_before_scaling(team.swarm.client, admin)
+
+
+async def assert_an_operator_is_warned_before_scaling(client, page):
+    spec = in_stack("shop", process_spec("large", "true", replicas=0))
+    await client.services.create(replace(spec, task=replace(spec.task, reservations=Resources(memory_bytes=2**50))))
+    token = await client.tokens.create("ops", grants=[grant("operator", "shop")])
+    await page.goto(f"{SITE}/services/shop_large")
+    await page.get_by_label("paste a token").fill(token.text)
+    await page.get_by_role("button", name="Sign in").click()
+    await page.get_by_role("button", name="Scale").click()
+    await page.keyboard.type("2\n")
+    await expect(page.locator("dialog[open] .panel")).to_contain_text("no node is large enough")
+    assert (await client.services.get("shop_large")).service.spec.mode.replicas == 0
+    await page.get_by_role("button", name="Scale anyway").click()
+    await expect(page.locator("#ready")).to_have_text("0 of 2")
+    await client.services.remove("shop_large")
 
 
 async def test_the_first_request_to_an_issuer_imports_aiohttp_off_the_event_loop():

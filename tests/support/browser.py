@@ -54,6 +54,17 @@ async def isolated_browser(
             yield browser
 
 
+@asynccontextmanager
+async def on_a_phone(page: Page) -> AsyncIterator[None]:
+    before = page.viewport_size
+    assert before is not None, "`open_browser` sets it"
+    await page.set_viewport_size({"width": 360, "height": 740})
+    try:
+        yield
+    finally:
+        await page.set_viewport_size(before)
+
+
 async def terminal_screen(page: Page) -> Locator:
     """Return the screen of the page's terminal, once it shows a prompt.
 

@@ -35,11 +35,12 @@ def _number(form: Form, name: str, maximum: int) -> int:
 
 async def scale(client: Client, service_id: str, form: Form) -> list[str] | Panel:
     replicas = _number(form, "replicas", MAX_NUMBER)
-    if "may_check" in form:  # a dry run needs the deployer role
-        spec = (await client.services.get(service_id)).service.spec
-        check = await client.services.check(replace(spec, mode=with_replicas(spec.mode, replicas)))
-        if panel := ask_first(form, [*check.warnings, *check.notes], "Scale"):
-            return panel
+    spec = (await client.services.get(service_id)).service.spec
+    check = await client.services.check(replace(spec, mode=with_replicas(spec.mode, replicas)))
+    if refused := [problem.message for problem in check.conflicts if problem.path == "mode.replicas"]:
+        raise precondition(refused[0])
+    if panel := ask_first(form, [*check.warnings, *check.notes], "Scale"):
+        return panel
     written = await client.services.scale(service_id, replicas)
     return [f"Scaling {written.service.name} to {replicas}", *written.warnings]
 

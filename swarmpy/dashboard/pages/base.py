@@ -19,6 +19,7 @@ from swarmpy.dashboard.state import ClusterState
 from swarmpy.dashboard.status import Badge, service_badge
 from swarmpy.model.access.users import Role, is_granted
 from swarmpy.model.alerts.issues import ClusterIssue
+from swarmpy.model.reports.operation import Operation
 from swarmpy.model.workload.service import Service
 from swarmpy.util.units import is_whole_number
 
@@ -126,6 +127,9 @@ class PageContext:
 
     def issues(self) -> CachedQueryResult[Sequence[ClusterIssue]]:
         return self.query("issues", lambda client: client.cluster.issues(), follows_store=True)
+
+    def operations(self) -> CachedQueryResult[Sequence[Operation]]:
+        return self.query("operations", lambda client: client.operations.list(), follows_store=True)
 
     def issues_of(self, *object_ids: str) -> list[ClusterIssue]:
         return [issue for issue in self.issues().value or () if issue.object_id in object_ids]

@@ -55,10 +55,9 @@ def _request_page(request: LogRequest, wanted: RequestFilter, parameters: dict[s
     options |= {"--until": request.until, "--grep": request.grep}
     words = [word for flag, value in options.items() if value for word in (flag, value)]
     words += [f"--{kind}" for kind in wanted.kinds if kind is not RequestKind.OTHER]
-    name = wanted.route or wanted.service or wanted.stack or "all routes"
     values: dict[str, object] = {
         "section": "logs",
-        "name": f"Requests to {name}",
+        "name": request.subject,
         "service": None,
         "stack": "",
         "members": [],
@@ -66,7 +65,7 @@ def _request_page(request: LogRequest, wanted: RequestFilter, parameters: dict[s
         "parameters": parameters,
         "command": shlex.join(("swarmpy", "route", "logs", *words, *filter(None, (wanted.route,)))),
     }
-    return Page("logs.html", f"Requests to {name}", values, logs=request)
+    return Page("logs.html", request.subject, values, logs=request)
 
 
 def _command(request: LogRequest) -> str:

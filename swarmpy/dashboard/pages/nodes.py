@@ -35,7 +35,7 @@ def node_stats(view: PageContext) -> dict[str, NodeStats]:
 def sorted_nodes(view: PageContext) -> list[Node]:
     """Return the nodes with problems first, then managers, then workers."""
     nodes = by_name(view.mirror.nodes.values())
-    return sorted(nodes, key=lambda node: (not node_badge(node).is_problem, node.manager is None))
+    return sorted(nodes, key=lambda node: (not node_badge(view.mirror, node).is_problem, node.manager is None))
 
 
 def node_load(view: PageContext, node: Node) -> NodeLoad:
@@ -50,7 +50,7 @@ def node_load(view: PageContext, node: Node) -> NodeLoad:
 def node_list(view: PageContext) -> Page:
     def matches(node: Node) -> bool:
         labels = (f"{key}={value}" for key, value in node.spec.labels.items())
-        return view.matches(node.name, node.addr, node_role(node), node_badge(node).label, *labels)
+        return view.matches(node.name, node.addr, node_role(node), node_badge(view.mirror, node).label, *labels)
 
     shown = view.paginate([node for node in sorted_nodes(view) if matches(node)], NODES_PER_PAGE)
     values = {
@@ -78,8 +78,10 @@ def node_detail(view: PageContext, ref: str) -> Page:
     tasks = view.paginate(load.tasks)
     # A machine that has rejoined the swarm appears as two nodes with the same name, which only the id tells apart.
     is_unique = sum(other.name == node.name for other in view.mirror.nodes.values()) == 1
+    operations = view.operations().value if node.is_drained else None
     values = {
         "node": node,
+        "operations": [operation for operation in operations or () if operation.object_id == node.id],
         "ref": node.name if node.name and is_unique else node.id,
         "load": load,
         "tasks": tasks,

@@ -24,7 +24,7 @@ def overview(view: PageContext) -> Page:
         view, (service for service in mirror.services.values() if not service.spec.mode.kind.is_job)
     )
     measured = [node for node in stats.values() if not node.unknown_reason]
-    operations = view.query("operations", lambda client: client.operations.list(), follows_store=True)
+    operations = view.operations()
     values = {
         "operations": operations,
         "shown_operations": (operations.value or ())[:MAX_OPERATIONS],

@@ -11,6 +11,7 @@ const LOG_TYPING_MS = 400; // each search makes all nodes read their logs
 const TOAST_MS = 5000;
 const WARNING_MS = 15000;
 const OPEN_DRAFT = "dialog[open][data-keep]"; // a dialog gets data-keep when the user types in it
+const LONG_DRAFT = "dialog[data-keep] textarea"; // also in a dialog that was closed with Escape
 
 if (!document.getElementById("main")) await loadPage();
 prepareLogs();
@@ -36,7 +37,7 @@ function subscribe() {
 
 /** Replace the page with the sign-in form if the shared dashboard's session has ended, unless text would be lost. */
 async function checkSession() {
-  if (!document.getElementById("sign-out") || document.querySelector(OPEN_DRAFT)) return;
+  if (!document.getElementById("sign-out") || document.querySelector(`${OPEN_DRAFT}, ${LONG_DRAFT}`)) return;
   const response = await fetch("/suggestions").catch(() => setOffline(true));
   if (response?.status === 401) location.reload();
 }
@@ -116,12 +117,17 @@ document.addEventListener("formdata", ({ target, formData }) => {
   if (target.id === "download") setFilters(formData, changedFilters);
 });
 
-document.addEventListener("click", ({ target }) => {
-  const link = target.closest(".choices a, .pager a");
+document.addEventListener("click", (event) => {
+  const link = event.target.closest(".choices a, .pager a");
   if (!link) return;
   const url = new URL(link.href);
   setFilters(url.searchParams, [...changedFilters].filter((input) => !input.closest("#log-range")));
   link.href = url;
+  if (!document.querySelector("dialog[data-keep]")) return;
+  // Loading the page again would discard the draft.
+  event.preventDefault();
+  history.replaceState(null, "", url);
+  subscribe();
 });
 
 const searchBox = document.querySelector("#search input");
@@ -223,6 +229,14 @@ async function post(form, isPreview) {
   }
 }
 
+/** Fields are named after the flags that errors mention, so show their labels instead. Commands stay as they are. */
+function withLabels(error, form) {
+  return error.replace(/`[^`]*`|"--([a-z-]+)"|(?<!\S)--([a-z-]+)/g, (text, quoted, bare) => {
+    const label = form.elements.namedItem(quoted ?? bare ?? "")?.labels?.[0];
+    return label ? `“${label.firstChild.textContent.trim()}”` : text;
+  });
+}
+
 async function submitDialog(form, isPreview = false) {
   const dialog = form.closest("dialog");
   const button = form.querySelector("[type=submit]");
@@ -230,7 +244,7 @@ async function submitDialog(form, isPreview = false) {
   const { error, message, warnings, panel } = await post(form, isPreview);
   button.disabled = false;
   if (error && dialog.open) {
-    dialog.querySelector(".form-error").textContent = error;
+    dialog.querySelector(".form-error").textContent = withLabels(error, form);
     dialog.scrollTop = dialog.scrollHeight;
   } else if (isPreview) {
     showForm(form, panel?.trim());
@@ -259,7 +273,7 @@ document.addEventListener("submit", (event) => {
   submitDialog(form);
 });
 
-addEventListener("beforeunload", (event) => document.querySelector(`${OPEN_DRAFT} textarea`) && event.preventDefault());
+addEventListener("beforeunload", (event) => document.querySelector(LONG_DRAFT) && event.preventDefault());
 
 // An open dialog is not updated, so ask for the current page when it closes.
 document.addEventListener("close", subscribe, true);

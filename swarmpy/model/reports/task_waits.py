@@ -1,4 +1,4 @@
-"""Finds the tasks that wait for a down node, and describes each wait to users. The rules are in `absence.py`. Pure."""
+"""Finds the tasks that wait for a down node, by the rules in `absence.py`, and those that a drain waits for. Pure."""
 
 from __future__ import annotations
 
@@ -81,3 +81,8 @@ def find_waits(
         if ruling.is_waiting and is_replaceable and is_awaited:
             waits.append(TaskWait(service, task, node, ruling))
     return waits
+
+
+def tasks_to_drain(node: Node, tasks: Collection[Task]) -> list[Task]:
+    """Return the tasks that keep a node's drain from ending. A node that is down cannot report that they stopped."""
+    return [task for task in tasks if task.occupies_node] if node.is_drained and not node.is_down else []

@@ -151,7 +151,7 @@ async def test_scaling_asks_first_if_it_has_warnings():
         return SimpleNamespace(service=client.rows[0], warnings=())
 
     client.services.scale = scale
-    form = {"replicas": "2", "may_check": ""}
+    form = {"replicas": "2"}
     async with dashboard(client) as (http, origin, _):
         panel = (await post(http, origin, "scale/s1", form))["panel"]
         assert "two tasks would write one volume" in panel

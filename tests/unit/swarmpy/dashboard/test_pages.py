@@ -281,7 +281,7 @@ async def test_routes_show_their_rates():
 
 async def test_a_service_that_fails_its_requests_has_problems_and_so_has_a_route_without_a_task():
     ready = Task(id="t1", service_id="s1", spec_version=1, slot=1, state=TaskState.RUNNING, ready=True)
-    client = FakeClient(Service("s1", spec.ServiceSpec("web")), ready)
+    client = FakeClient(Service("s1", spec.ServiceSpec("web", routes=(RouteSpec("a.test", 80),))), ready)
     issue = ClusterIssue("key", "critical", "service", "s1", "web", "", condition="server_errors")
     routes = (RouteStatus("s1", "web", RouteSpec("a.test", 80), 1), RouteStatus("s2", "api", RouteSpec("b.test", 80)))
     client.cluster.issues, client.routes.list = returning([issue]), returning(RouteListing(routes=routes))
@@ -289,6 +289,7 @@ async def test_a_service_that_fails_its_requests_has_problems_and_so_has_a_route
         for path in ("/services?show=problems", "/services/web", "/routes"):
             assert "Failing requests" in (await get(http, path)).text, path
         assert (await get(http, "/routes")).text.count("No ready task") == 1
+        assert "Show the failed requests" in (await get(http, "/")).text
 
 
 async def test_empty_cluster_suggests_commands():

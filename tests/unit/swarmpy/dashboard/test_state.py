@@ -61,11 +61,13 @@ def test_neither_ready_tasks_nor_an_update_hide_an_outage():
     mirror, updating = ClusterMirror(), replace(WEB, update_status=UpdateStatus(state=UpdateState.UPDATING))
     errors = [ClusterIssue("key", "critical", "service", "s1", "web", "", condition=Condition.SERVER_ERRORS)]
     apply(mirror, updating, NEW)
-    badges = [service_badge(mirror, updating, 0.0, ())]
+    paused = replace(WEB, update_status=UpdateStatus(state=UpdateState.PAUSED))
+    badges = [service_badge(mirror, row, 0.0, ()) for row in (updating, paused)]
     apply(mirror, READY)
     badges += (service_badge(mirror, row, 0.0, issues) for row in (updating, WEB) for issues in ((), errors))
     assert [(badge.label, badge.is_problem) for badge in badges] == [
         ("Down, updating", True),
+        ("Down, update paused", True),
         ("Updating", False),
         ("Failing requests", True),
         ("Healthy", False),
