@@ -36,7 +36,8 @@ from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
 from swarmpy.manager.volumes.location import has_data_rules
 from swarmpy.model import features
-from swarmpy.model.networking.endpoints import PortHistory
+from swarmpy.model.deploys.port_rules import served_ports
+from swarmpy.model.networking.endpoints import PortHistory, PublishMode, ServicePort
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Runtime, TaskState
 from swarmpy.model.storage.image_volumes import for_worker, is_image_volume
@@ -62,6 +63,7 @@ class CachedTaskTemplate(NamedTuple):
     """A service version row and its shared protobuf message, which must not be modified."""
 
     row: ServiceVersion
+    ports: tuple[ServicePort, ...]
     message: types_pb2.ServiceVersion
     size_bytes: int
 
@@ -80,14 +82,17 @@ class TaskTemplateCache:
 
     def get(self, view: StoreView, row: ServiceVersion) -> CachedTaskTemplate:
         cached = self._entries.get(row.id)
-        if cached is not None and cached.row is row:
+        is_same_row = cached is not None and cached.row is row
+        # Only a version with host-mode ports gets other ports than its row's, and only their lists can change.
+        if cached and is_same_row and (cached.ports is row.ports or cached.ports == _ports_with_lists(view, row)):
             return cached
+        ports = _ports_with_lists(view, row)
         self.evict(row.id)
         if self._size_bytes >= MAX_TEMPLATE_CACHE_BYTES:
             self._entries, self._size_bytes = {}, 0
-        message = cast(types_pb2.ServiceVersion, to_proto(_for_worker(view, row)))
+        message = cast(types_pb2.ServiceVersion, to_proto(_for_worker(view, replace(row, ports=ports))))
         message.has_deployer = has_deployer(view, row.labels.get(STACK_LABEL, ""))
-        template = self._entries[row.id] = CachedTaskTemplate(row, message, message.ByteSize())
+        template = self._entries[row.id] = CachedTaskTemplate(row, ports, message, message.ByteSize())
         self._size_bytes += max(template.size_bytes, _MIN_ENTRY_BYTES)
         return template
 
@@ -317,6 +322,18 @@ def port_history(
 def _shared_proto(policy: LocalRestartPolicy | HealthPolicy | CheckContext) -> Message:
     """Return the message for a policy, which most tasks of a service share. The message must not be modified."""
     return to_proto(policy)
+
+
+def _ports_with_lists(view: StoreView, version: ServiceVersion) -> tuple[ServicePort, ...]:
+    """Give the host-mode ports their current `allow` lists, since a task may start before its endpoints arrive."""
+    has_host_mode = any(port.mode is PublishMode.HOST for port in version.ports)
+    if not has_host_mode or (service := view.get(SERVICES, version.service_id)) is None:
+        return version.ports
+    lists = {(port.mode, port.target, port.transport, port.published): port.allow for port in served_ports(service)}
+    return tuple(
+        replace(port, allow=lists.get((port.mode, port.target, port.transport, port.published), ()))
+        for port in version.ports
+    )
 
 
 def _for_worker(view: StoreView, version: ServiceVersion) -> ServiceVersion:

@@ -9,11 +9,13 @@ import msgspec
 import pytest
 
 from swarmpy.manager.dispatcher.assignments import MAX_TEMPLATE_CACHE_BYTES, TaskTemplateCache
-from swarmpy.manager.store.tables import SERVICE_VERSIONS, TOKENS
+from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TOKENS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access.users import Grant, Role, Token
+from swarmpy.model.networking.endpoints import PublishMode, ServicePort
 from swarmpy.model.spec.service_spec import STACK_LABEL, TaskSpec
-from swarmpy.model.workload.service import ServiceVersion
+from swarmpy.model.workload.service import Endpoint, Service, ServiceVersion
+from tests.support.api import web_spec
 from tests.support.clock import settle
 from tests.support.dispatcher_harness import run_dispatcher
 from tests.support.steps import count_steps
@@ -66,3 +68,18 @@ async def test_removed_version_is_evicted(tmp_path: Path) -> None:
         await harness.store.update(lambda tx: tx.delete(SERVICE_VERSIONS, row.id))
         await settle()
         assert harness.dispatcher.templates.get(harness.store.view(), row).message is not message
+
+
+async def test_a_host_mode_port_is_sent_with_its_current_list() -> None:
+    port = ServicePort(80, 81, mode=PublishMode.HOST)
+    templates, row = TaskTemplateCache(), msgspec.structs.replace(version(1), ports=(port, ServicePort(90)))
+    async with running_store() as store:
+        service = Service(id="web", spec=web_spec())
+        for allow in (("private",), ("198.51.100.7/32",), ()):
+            endpoint = Endpoint(ports=(msgspec.structs.replace(port, allow=allow),))
+            await put(
+                store,
+                SERVICES,
+                msgspec.structs.replace(store.view().get(SERVICES, "web") or service, endpoint=endpoint),
+            )
+            assert [tuple(sent.allow) for sent in templates.get(store.view(), row).message.ports] == [allow, ()]
