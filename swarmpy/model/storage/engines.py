@@ -79,7 +79,7 @@ THUMBNAIL_CACHE: Final = "Thumbs.db"
 _SERVERS: Final = frozenset(engine.server for engine in ENGINES if engine.server)
 _REDIS_TOOLS: Final = re.compile(r"(redis|valkey)-(cli|sentinel|benchmark|check-aof|check-rdb)|sleep|tail|true|echo")
 _LOCAL_ONLY: Final = re.compile(
-    r"--skip.networking|--port[ =]0\b|(--bind\S*|listen.addresses)[ =]['\"]*(127\.|localhost|['\"]| |$)"
+    r"--skip.networking|--port[ =]0\b|(--bind(.address|_ip)?|listen.addresses)[ =]['\"]*(127\.|localhost|['\"]| |$)"
 )
 """The options with which a database server listens only on loopback or on a Unix socket."""
 _LAUNCHERS: Final = ("exec", "docker-entrypoint.sh")
