@@ -137,12 +137,19 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
             response.notes.extend(service_notes(view, requested, spec, before))
             warnings = data_warnings(view, spec, None if before is None else before.spec)
             response.warnings.extend(dict.fromkeys((*warnings, *preview_warnings(_shown(view), spec))))
-        # `data_image` comes from volume records that a deployer may not read. That is safe: the field gives a deployer
-        # only the digest of an image in the deployer's own stack.
-        if not view.find(SERVICES, "name", spec.name):
-            prefix = "" if caller.is_admin else f"{spec.labels.get(STACK_LABEL, '')}_"
-            response.data_image = data_image(view, spec, prefix)
+        response.data_image = image_of_earlier_data(view, spec)
     return response
+
+
+def image_of_earlier_data(view: StoreView, spec: ServiceSpec) -> str:
+    """Return the image that last ran on the data which a new service would mount; empty for an existing service.
+
+    It comes from volume records that a deployer may not read. That is safe, since a deployer gets only the digest of an
+    image in the deployer's own stack.
+    """
+    if view.find(SERVICES, "name", spec.name):
+        return ""
+    return data_image(view, spec, "" if current_caller().is_admin else f"{spec.labels.get(STACK_LABEL, '')}_")
 
 
 def _shown(view: StoreView) -> StoreView:

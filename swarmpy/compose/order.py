@@ -37,7 +37,7 @@ class StackService:
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
         source: the Git commit to record with a new version of the service.
-        sent_directories: the project's files in the service, as the managers' plan has them.
+        sent_directories, data_image: from the managers' plan; see `PlannedService`.
     """
 
     short: str
@@ -53,6 +53,7 @@ class StackService:
     is_awaited: bool = False
     blank_in_shell: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     sent_directories: tuple[SentDirectory, ...] = ()
+    data_image: str = ""
 
     @property
     def mounted_spec(self) -> ServiceSpec:

@@ -28,7 +28,7 @@ def keep_protection(stack: ConvertedStack, existing: Iterable[Service]) -> tuple
     Raises:
         SwarmError: FAILED_PRECONDITION if a service still has volumes, but its backup settings no longer fit them.
     """
-    deployed, services, notes = {service.name: service.spec for service in existing}, [], []
+    deployed, services, notes = {service.name: service.spec for service in existing}, [], list[str]()
     for service in stack.services:
         spec = service.spec
         if (before := deployed.get(spec.name)) is not None:

@@ -127,7 +127,8 @@ def _dependencies(service: StackService, chosen: Mapping[str, StackService]) -> 
 def _as_planned(service: StackService, plan: DryRunResult) -> StackService:
     if (planned := plan.services.get(service.spec.name)) is None:
         return service
-    return replace(service, spec=planned.spec or service.spec, sent_directories=planned.sent_directories)
+    spec = planned.spec or service.spec
+    return replace(service, spec=spec, sent_directories=planned.sent_directories, data_image=planned.data_image)
 
 
 def _data_specs(

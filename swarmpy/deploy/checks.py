@@ -64,9 +64,12 @@ async def check_stack(
     reject_missing_addresses(request.desired.services, deployed, networks, found)
     _mention_leftovers(listener, request, existing)
     review = await review_request(listener, client, request, existing, resolver)
-    # Only the records of the project's files are kept. The plan after the build decides the specs and their labels.
+    # Only the facts about data are kept. The plan after the build decides the specs and their labels.
     pairs = zip(request.desired.services, review.stack.services, strict=True)
-    services = [replace(service, sent_directories=planned.sent_directories) for service, planned in pairs]
+    services = [
+        replace(service, sent_directories=planned.sent_directories, data_image=planned.data_image)
+        for service, planned in pairs
+    ]
     request = replace(request, desired=replace(request.desired, services=services))
     errors = review.found[Severity.ERROR]
     errors += _check_misplaced_keys(request, existing)

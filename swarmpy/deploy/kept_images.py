@@ -116,7 +116,7 @@ class KeptImages:
             if _is_tag(named := service.spec.labels.get(IMAGE_LABEL, "")):
                 by_tag.setdefault(normalize_image(named), []).append(service)
         for services in by_tag.values():
-            group = await self._read_group(services, deployed, chosen)
+            group = self._read_group(services, deployed, chosen)
             for service in (service for service in services if service.short in chosen):
                 spec = await self._decide(service, deployed.get(service.spec.name), group)
                 chosen[service.short] = replace(service, spec=spec)
@@ -140,7 +140,7 @@ class KeptImages:
                 pinned.append(step)
         return pinned
 
-    async def _read_group(
+    def _read_group(
         self, services: Sequence[StackService], deployed: Mapping[str, Service], chosen: Collection[str]
     ) -> _TagGroup:
         images, owners = {}, []
@@ -150,7 +150,7 @@ class KeptImages:
                 image = before.spec.task.container.image
                 has_data = has_data or bool(mounts_of(before.effective_spec.task).written)
             elif service.short in chosen and self._may_keep(service):
-                image = (await self._client.services.check(service.spec)).data_image
+                image = service.data_image
                 has_data = has_data or bool(image)
             images[service.short] = image
             owners += [service.short] if has_data else []

@@ -205,7 +205,6 @@ class FakeCluster:
         self.deleted: set[str] = set()  # the tags and digests that the registry lacks
         self.issues: list[ClusterIssue] = []
         self.manifests: dict[str, dict[str, str]] = {}
-        self.data_images: dict[str, str] = {}
         self.lookups: list[str] = []
         self.image_volumes: dict[str, list[str]] = {}
         self.names: dict[str, list[str]] = {}  # the records of the tasks' name server

@@ -265,11 +265,6 @@ class _Control(KeyCalls, _Relay):
     def CreateSecret(self, request: Any, context: Any) -> Any:
         return self._cluster.run(_control_servicer(self._cluster, "secret").CreateSecret(request, context))
 
-    def CheckSpec(self, request: Any, context: Any) -> Any:
-        response = self._relay("CheckSpec", request, context)
-        response.data_image = self._cluster.data_images.get(request.service.name, response.data_image)
-        return response
-
     def AskNameServer(self, request: Any, context: Any) -> Any:
         query = dnslib.DNSRecord.parse(request.query)
         name = str(query.q.qname).rstrip(".")

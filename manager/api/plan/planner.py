@@ -30,7 +30,14 @@ from swarmpy.errors import Code, Problem, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.access.visibility import unfiltered, visible
-from swarmpy.manager.api.dry_run import MAX_REFUSALS, data_warnings, review_spec, service_notes, validate_spec
+from swarmpy.manager.api.dry_run import (
+    MAX_REFUSALS,
+    data_warnings,
+    image_of_earlier_data,
+    review_spec,
+    service_notes,
+    validate_spec,
+)
 from swarmpy.manager.api.host_paths import PathLocator, literal_paths, placement_labels
 from swarmpy.manager.api.plan.behavior import StackDescriber, adds_data
 from swarmpy.manager.api.plan.renames import find_renames
@@ -257,6 +264,7 @@ class StackPlanner:
                 new.get(name),
                 is_behavior_new=new.get(name) != old[name] if name in old else is_data_added,
                 warnings=tuple(data_warnings(view, spec, before) if spec and is_warned else ()),
+                data_image=image_of_earlier_data(view, spec) if spec else "",
             )
             await asyncio.sleep(0)
         return planned

@@ -78,6 +78,7 @@ class PlannedService(Model, frozen=True):
         behavior: set if the request has the service in `image_volumes`, as are the next two.
         is_behavior_new: the behavior changes, or the service is new and the deploy adds data.
         warnings: what the change means for its data. A deploy reports these when it makes the change.
+        data_image: for a new service, the image with its tag that last ran on the data that it would mount.
     """
 
     spec: ServiceSpec | None = None
@@ -86,6 +87,7 @@ class PlannedService(Model, frozen=True):
     behavior: ServiceBehavior | None = None
     is_behavior_new: bool = False
     warnings: tuple[str, ...] = ()
+    data_image: str = ""
 
 
 class DryRunResult(Model, frozen=True):

@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from swarmpy.deploy import kept_images
 from swarmpy.deploy.image_resolver import with_image
+from swarmpy.manager.api import dry_run
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.cluster.node import Platform
 from swarmpy.model.states import Defaults
@@ -197,8 +198,8 @@ def test_tag_without_a_digest_is_pinned_once_its_tasks_are_replaced(deploy, clus
 
 
 @pytest.mark.parametrize(("keys", "expected"), [(DATA, OLD), ("", OLD), ("pull_policy: always", NEW)])
-def test_new_service_gets_the_image_that_last_ran_on_its_data(deploy, cluster, keys, expected):
-    cluster.data_images["s_db"] = f"postgres:latest@{OLD}"
+def test_new_service_gets_the_image_that_last_ran_on_its_data(deploy, monkeypatch, keys, expected):
+    monkeypatch.setattr(dry_run, "data_image", lambda *_: f"postgres:latest@{OLD}")
     digest, done = deploy(NEW, keys, "postgres")
     assert digest == expected
     assert ("gets the image that last ran on its data" in done.err) == (expected == OLD)
