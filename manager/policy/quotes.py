@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterable, Iterator
-from typing import Final
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -24,10 +24,19 @@ from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.security import sealing
 from swarmpy.util.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 
+NOT_QUOTED: Final = "<not quoted: the service's files are too large to mask their passwords>"
+
 _MAX_CACHED_VERSIONS: Final = 8
 _MAX_ARCHIVED_BYTES: Final = 256 * 1024
-"""How many bytes of a service's uploaded files are masked in task output. Processing a whole source tree would stall
-the leader."""
+"""How many bytes of a service's uploaded files, and of its configs, can be masked. Processing a whole source tree would
+stall the leader."""
+
+
+class _Values(NamedTuple):
+    """The masker for a service version. `is_complete` is false if the version has files that were too large to read."""
+
+    masker: ValueMasker
+    is_complete: bool
 
 
 class QuoteMasker:
@@ -40,25 +49,26 @@ class QuoteMasker:
 
     def __init__(self, *, for_log_reader: bool = False) -> None:
         self._for_log_reader = for_log_reader
-        self._by_version: dict[str, ValueMasker] = {}
+        self._by_version: dict[str, _Values] = {}
 
-    def mask(self, view: StoreView, task: Task, output: str) -> str:
+    def mask(self, view: StoreView, task: Task, output: str, *, is_from_node: bool = False) -> str:
         """Return a line of a task's output with the task's sensitive values masked.
 
-        If the values can no longer be read from the store, the whole line is replaced with `HIDDEN`.
+        If the values can no longer be read from the store, the whole line is replaced with `HIDDEN`. If the
+        task's files are too large to mask, it is replaced with `NOT_QUOTED`, unless the node has written it.
         """
         if not output:
             return output
         version_id = task.service_version_id
-        masker = self._by_version.pop(version_id, None) or _read_values(
+        values = self._by_version.pop(version_id, None) or _read_values(
             view, version_id, for_log_reader=self._for_log_reader
         )
-        if masker is None:
+        if values is None:
             return HIDDEN
-        self._by_version[version_id] = masker
+        self._by_version[version_id] = values
         if len(self._by_version) > _MAX_CACHED_VERSIONS:
             del self._by_version[next(iter(self._by_version))]
-        return masker.mask(output)
+        return values.masker.mask(output) if values.is_complete or is_from_node or self._for_log_reader else NOT_QUOTED
 
     def mask_status(self, view: StoreView, task: Task, status: TaskStatus) -> TaskStatus:
         """Return a status with the output of the task's program and of its checks masked."""
@@ -67,14 +77,15 @@ class QuoteMasker:
         if (history := status.local_restarts) is not None:
             status = replace(status, local_restarts=replace(history, error=self._mask_error(view, task, history)))
         if status.reason == Reason.CHECK_PROGRAM_MISSING:  # the program's name is a word of the check
-            status = replace(status, message=self.mask(view, task, status.message))
+            status = replace(status, message=self.mask(view, task, status.message, is_from_node=True))
         # Any other text of a task that is not running is the node's own error. While ports are closed, it names them.
         fails_check = status.reason in (Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY)
         names_ports = bool(status.closed_ports) or status.reason == Reason.AWAITS_LISTENER
         if status.not_ready_reason and (fails_check or (status.state is TaskState.RUNNING and not names_ports)):
             prefix = UNHEALTHY_PREFIX if status.not_ready_reason.startswith(UNHEALTHY_PREFIX) else ""
             output = status.not_ready_reason.removeprefix(prefix)
-            status = replace(status, not_ready_reason=prefix + self.mask(view, task, output))
+            output = self.mask(view, task, output, is_from_node=_is_probed(view, task, for_health=fails_check))
+            status = replace(status, not_ready_reason=prefix + output)
         return status
 
     def _mask_error(self, view: StoreView, task: Task, ended: TaskStatus | LocalRestarts) -> str:
@@ -88,6 +99,16 @@ class QuoteMasker:
             return ended.error
         outcome, separator, output = ended.error.partition(": ")
         return outcome + separator + self.mask(view, task, output)
+
+
+def _is_probed(view: StoreView, task: Task, *, for_health: bool) -> bool:
+    """Return whether the node's own probes, rather than a command, check a task's health or else its readiness."""
+    if (version := view.get(SERVICE_VERSIONS, task.service_version_id)) is None:
+        return False
+    check = version.task.container.healthcheck if for_health else version.task.container.readiness
+    if check is None or not check.test:
+        return not for_health  # the image may have a health check
+    return check.test[0] in ("HTTP", "TCP")
 
 
 def masked_lines(view: StoreView, task: Task, lines: Iterable[str], *, for_log_reader: bool = False) -> tuple[str, ...]:
@@ -111,7 +132,7 @@ def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
     return outcome + separator + QuoteMasker().mask(view, task, output)
 
 
-def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> ValueMasker | None:
+def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> _Values | None:
     version = view.get(SERVICE_VERSIONS, version_id)
     if version is None:
         return None
@@ -121,37 +142,40 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> V
         if (data := read_secret(view, reference.payload)) is None:
             return None
         values.append(data.decode(errors="replace"))
+    sent: list[list[str] | None] = []
     if not for_log_reader:
         if any(read_secret(view, part.payload) is None for part, *_ in archives(container).values()):
             return None
-        values += sent_texts(view, container)
-    values += (password for text in _texts_with_passwords(view, container) for password in find_passwords(text))
-    return ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
+        sent = list(_read_archives(view, container))
+    configs = b"\n".join(_read_config(view, reference.payload) for reference in container.configs)
+    checks = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
+    commands = _command_lines((*container.command, *container.args), *checks)
+    texts = (*commands, configs[:_MAX_ARCHIVED_BYTES].decode(errors="replace"))
+    values += (text for archive in sent for text in archive or ())
+    values += (password for text in texts for password in find_passwords(text))
+    masker = ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
+    return _Values(masker, None not in sent and len(configs) <= _MAX_ARCHIVED_BYTES)
 
 
 def sent_texts(view: StoreView, container: ContainerSpec) -> Iterator[str]:
     """Yield the text files that were uploaded for a container, up to `_MAX_ARCHIVED_BYTES` in all."""
+    return (text for archive in _read_archives(view, container) for text in archive or ())
+
+
+def _read_archives(view: StoreView, container: ContainerSpec) -> Iterator[list[str] | None]:
+    """Yield the text files of each uploaded archive, or None if it is gone or no longer fits `_MAX_ARCHIVED_BYTES`."""
     capacity_bytes = _MAX_ARCHIVED_BYTES
     for part, *others in archives(container).values():
         data = None if others else read_secret(view, part.payload)
         entries = [] if data is None else _small_archive(data, capacity_bytes)
         capacity_bytes -= content_bytes(entries)
-        yield from (entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data)
+        texts = [entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data]
+        yield texts if entries else None  # even an empty directory has an entry
 
 
-def _texts_with_passwords(view: StoreView, container: ContainerSpec) -> Iterator[str]:
-    """Yield a container's command lines, and the text of its configs up to `_MAX_ARCHIVED_BYTES` in all."""
-    checks = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
-    yield from _command_lines((*container.command, *container.args), *checks)
-    capacity_bytes = _MAX_ARCHIVED_BYTES
-    for reference in container.configs:
-        config, former = (
-            view.get(CONFIGS, split_payload_id(reference.payload)[0]),
-            view.get(PAYLOADS, reference.payload),
-        )
-        data = former.data if former is not None else config.spec.data if config is not None else b""
-        yield data[:capacity_bytes].decode(errors="replace")
-        capacity_bytes = max(0, capacity_bytes - len(data))
+def _read_config(view: StoreView, payload: str) -> bytes:
+    config, former = view.get(CONFIGS, split_payload_id(payload)[0]), view.get(PAYLOADS, payload)
+    return former.data if former is not None else config.spec.data if config is not None else b""
 
 
 def _command_lines(*commands: tuple[str, ...]) -> Iterator[str]:

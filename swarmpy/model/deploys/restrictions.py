@@ -82,7 +82,7 @@ def inherited_sources(present: Sequence[PortSpec], ports: Sequence[PortSpec]) ->
 
     That is the port with the same published number, or else a port with the same target that goes away.
     """
-    by_number = defaultdict(list)
+    by_number: defaultdict[object, list[PortSpec]] = defaultdict(list)
     for old in present:
         by_number[_number(old)].append(old)
     replaced = [

@@ -3,11 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.quotes import masked_lines
-from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, SERVICES
+from swarmpy.manager.policy.quotes import NOT_QUOTED, QuoteMasker, masked_lines
+from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import get_cluster
+from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.networking.mesh import MeshSpec
-from swarmpy.model.workload.task import Task
+from swarmpy.model.states import NodeState, TaskState
+from swarmpy.model.workload.task import Task, TaskStatus
+from swarmpy.reasons import Reason
+from tests.support.store import put
 
 
 async def refusal(project, command="deploy -d"):
@@ -92,3 +96,24 @@ async def test_passwords_in_arguments_and_configs_are_masked_in_quotes(project):
     [service] = view.all(SERVICES)
     quoted = masked_lines(view, Task("t", service.id, 1, 1), ["cannot start: --db-password hunter22, letmein1"])
     assert quoted == ("cannot start: --db-password <hidden>, <hidden>",)
+
+
+@pytest.mark.parametrize("mount", ["volumes: ['./app:/app:ro']", "configs: [app]"])
+@pytest.mark.parametrize(("padding_bytes", "expected"), [(1000, "bad <hidden>"), (300_000, NOT_QUOTED)])
+async def test_output_that_cannot_be_masked_is_not_quoted(project, mount, padding_bytes, expected):
+    await put(project.api.store, NODES, Node(id="a", description=NodeDescription("a"), state=NodeState.READY))
+    (project.directory / "app").mkdir()
+    project.write("# padding\n" * (padding_bytes // 10) + "password = letmein1", "app/settings")
+    project.write(f"services: {{web: {{image: web, {mount}}}}}\nconfigs: {{app: {{file: app/settings}}}}")
+    await project.deploy()
+    view = project.api.store.view()
+    [service] = view.all(SERVICES)
+    task, quotes = Task("t", service.id, 1, 1), QuoteMasker()
+    assert masked_lines(view, task, ["bad letmein1"]) == (expected,)
+    assert masked_lines(view, task, ["Traceback"], for_log_reader=True) == ("Traceback",)
+    failed = TaskStatus(state=TaskState.FAILED, error="exited with code 1: bad letmein1", exit_code=1)
+    assert quotes.mask_status(view, task, failed).error == f"exited with code 1: {expected}"
+    checked = TaskStatus(state=TaskState.RUNNING, not_ready_reason="bad letmein1", reason=Reason.NOT_HEALTHY_YET.value)
+    assert quotes.mask_status(view, task, checked).not_ready_reason == expected
+    probed = TaskStatus(state=TaskState.RUNNING, not_ready_reason="GET /: status 500")
+    assert quotes.mask_status(view, task, probed) == probed
