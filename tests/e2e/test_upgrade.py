@@ -204,24 +204,32 @@ async def test_old_node_does_not_join_until_it_is_upgraded(release: Path) -> Non
 
 @pytest.mark.needs("haproxy")
 @pytest.mark.parametrize("version", [features.LAST_RELEASE])
-async def test_haproxy_is_kept_through_an_upgrade_its_rollback_and_its_finalization(release: Path) -> None:
-    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster:
+async def test_routes_lose_no_request_in_an_upgrade_its_rollback_and_its_finalization(release: Path) -> None:
+    async with Cluster(spec=SLOW_HEARTBEAT_SPEC, sources=release) as cluster, asyncio.TaskGroup() as group:
         node, port = cluster.manager, free_port()
         await old_cli(node, "swarm", "update", "--route-http-port", str(port), "--route-https-port", str(free_port()))
         await _add_routed_service(node, port, "old.test")
-        config, pid = node.state_dir / "run" / haproxy.CONFIG, node.pid("haproxy")
-        rules = config.read_text()
 
+        async def keep_requesting() -> None:
+            while True:
+                assert await _serves(node, port, "old.test")
+                await asyncio.sleep(0.02)
+
+        async def switch_to(sources: Path, new_host: str) -> None:
+            pid = node.pid("haproxy")
+            await start_on(node, sources)
+            await _add_routed_service(node, port, new_host)
+            await until(lambda: node.pid("haproxy") != pid, what="HAProxy has the rules of this release")
+
+        client = group.create_task(keep_requesting())
         node.environ.update(OLDER)
-        await start_on(node, ROOT)
-        await _add_routed_service(node, port, "new.test")
+        await switch_to(ROOT, "new.test")
         del node.environ[features.LEVEL_ENV_VAR]
-        await start_on(node, release)
-        await _add_routed_service(node, port, "rolled-back.test")
-        await start_on(node, ROOT)
+        await switch_to(release, "rolled-back.test")
+        await switch_to(ROOT, "upgraded.test")
         await until(lambda: _is_at(cluster, features.LEVEL), what="the cluster is at its level")
         await _add_routed_service(node, port, "finalized.test")
-        assert (node.pid("haproxy"), config.read_text()) == (pid, rules)
+        client.cancel()
 
 
 @pytest.mark.needs("haproxy")

@@ -72,7 +72,6 @@ def render_script(socket_directory: str) -> str:
         auth_timeout_s=AUTH_TIMEOUT_S,
         auth_request_headers=" ".join(AUTH_REQUEST_HEADERS),
         max_auth_body_bytes=MAX_AUTH_BODY_BYTES,
-        max_idle_auth_connections=256,
     )
 
 
@@ -86,7 +85,6 @@ def placeholders(jail_directory: str, user: tuple[int, int] | None) -> dict[str,
     return {
         "options_script": f"{SCRIPT_FILE}  # checksum {binascii.crc32(render_script('').encode())}",
         "auth_bind": f"bind unix@{jail_directory}/{AUTH_SOCKET} mode 600{f' uid {user[0]}' if user else ''}",
-        "auth_timeout_s": str(AUTH_TIMEOUT_S),
         "identity_headers": f"^({'|'.join(IDENTITY_HEADERS).lower().replace('-', '[^a-z0-9]')})$",
         "rate_tables": "\n\n".join(tables),
         "rate_rules": _lines(_rate_rules()),

@@ -118,10 +118,30 @@ local function set_of(words)
 end
 
 local SENT_TO_AUTH = set_of("$auth_request_headers")
-local NOT_FOR_CLIENT = set_of("connection content-length keep-alive trailer transfer-encoding upgrade")
+local NOT_FOR_CLIENT = set_of("connection content-length keep-alive trailer transfer-encoding upgrade x-swarmpy-auth")
 
 -- This thread's idle connections to the frontend `forward_auth`. A new one costs more than the rest of a request.
 local idle = {}
+local MAX_IDLE_CONNECTIONS = 256
+
+-- Before HAProxy 3.2, a socket's timeout runs from the last data that it received, and a new request does not restart
+-- it. So a connection is reused only for a moment, and its timeout is longer by that moment.
+local MAX_IDLE_S = 0.1
+
+local function now_s()
+    local now = core.now()
+    return now.sec + now.usec / 1e6
+end
+
+local function take_idle_socket()
+    while #idle > 0 do
+        local connection = table.remove(idle)
+        if now_s() - connection.since_s <= MAX_IDLE_S then
+            return connection.socket
+        end
+        connection.socket:close()
+    end
+end
 
 local function read_body(socket, headers)
     if headers["transfer-encoding"] then
@@ -166,11 +186,11 @@ end
 
 -- Send a request, and return the status, headers and body of the response. The body is nil if it is too large.
 local function ask_auth_service(request)
-    local started_s, socket = core.now().sec, table.remove(idle)
+    local started_s, socket = now_s(), take_idle_socket()
     local is_reused = socket ~= nil
     if not is_reused then
         socket = core.tcp()
-        socket:settimeout($auth_timeout_s)
+        socket:settimeout($auth_timeout_s + MAX_IDLE_S)
     end
     local status, headers
     if (is_reused or socket:connect("unix@$auth_socket")) and socket:send(request) then
@@ -178,14 +198,14 @@ local function ask_auth_service(request)
     end
     if not status then
         socket:close()
-        if is_reused and core.now().sec - started_s < 2 then  -- it was closed while it was idle
+        if is_reused and now_s() - started_s < 1 then  -- it was closed while it was idle
             return ask_auth_service(request)
         end
         return nil
     end
     local body = (status == 204 or status == 304) and "" or read_body(socket, headers)
-    if body and not headers.connection and #idle < $max_idle_auth_connections then
-        table.insert(idle, socket)
+    if body and not headers.connection and #idle < MAX_IDLE_CONNECTIONS then
+        table.insert(idle, {socket = socket, since_s = now_s()})
     else
         socket:close()
     end
@@ -216,7 +236,7 @@ end
 core.register_action("forward_auth", {"http-req"}, function(txn)
     local route, authority, path, copied = txn:get_var("txn.auth"):match("^(%S+) (%S+) (%S+) (.*)$$")
     local status, headers, body = ask_auth_service(auth_request(txn, route, authority, path))
-    if not status or status >= 500 then
+    if not status or status >= 500 or not headers["x-swarmpy-auth"] then
         return
     elseif status >= 300 then
         local reply = txn:reply({status = status, body = body or ""})

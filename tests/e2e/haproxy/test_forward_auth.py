@@ -10,6 +10,7 @@ from aiohttp import web
 from swarmpy.model.networking.route import closed_route
 from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.reports.version_counts import VersionCounts
+from swarmpy.worker.edge import option_rules
 from tests.support.edge import LOCALHOST, TARGET, backend
 from tests.support.edge_site import HOST, new_rig, plain, seen_by_task
 from tests.support.ports import free_port
@@ -35,6 +36,8 @@ class AuthService:
             request.transport.close()
         if reply == "error":
             return web.Response(status=500)
+        if reply == "bad":
+            return web.Response(status=400, text="Bad cookie")
         if reply in ("chunked", "huge"):
             response = web.StreamResponse(status=403)
             await response.prepare(request)
@@ -85,6 +88,8 @@ async def test_a_refusal_goes_to_the_client_with_every_cookie(rig, auth):
             "/", headers={"Cookie": "user=ann; reply=renew", "X-Reply-Set-Cookie": "c=3"}
         ) as response:
             assert sorted(response.headers.getall("set-cookie")) == ["a=1", "b=2", "c=3"]
+    status, headers, body = await rig.get(HOST, "/", "Cookie: reply=bad")
+    assert (status, body, "x-swarmpy-auth" in headers) == (400, b"Bad cookie", False)
     assert (await rig.get(HOST, "/", "Cookie: reply=chunked"))[::2] == (403, b"nono")
     assert (await rig.get(HOST, "/", "Cookie: reply=huge"))[::2] == (403, b"")
     assert (await rig.get(HOST, "/", ANN)).status == 200
@@ -177,3 +182,30 @@ async def test_closed_routes_admit_no_spelling_of_their_paths(app):
         await rig.set_tasks(one=app.port)
         await rig.set_routes(*map(closed_route, (plain(), plain(path="/admin", forward_auth=AUTH))))
         assert [(await rig.get(HOST, path, ANN)).status for path in ("/admin", "//admin", "/")] == [503, 400, 503]
+
+
+async def test_each_request_gets_the_whole_timeout_and_then_a_503(app, monkeypatch):
+    monkeypatch.setattr(option_rules, "AUTH_TIMEOUT_S", 2)
+    delays_s = []
+
+    async def respond_late(request):
+        delays_s.append(int(request.cookies["delay_s"]))
+        await asyncio.sleep(delays_s[-1])
+        return web.Response(status=202)
+
+    async def status(client, delay_s):
+        async with client.get("/", headers={"Cookie": f"delay_s={delay_s}"}) as response:
+            await response.read()
+            return response.status
+
+    # One client connection stays on one of HAProxy's threads, and so with one pool of connections to the auth service.
+    async with new_rig() as rig, serving(respond_late) as port, client_of(rig) as client:
+        await rig.set_backends(backend("one", app.port), backend("auth", port, "login"))
+        await rig.set_routes(plain(forward_auth=AUTH), resolved=RESOLVED)
+        assert await status(client, 0) == 200
+        await asyncio.sleep(1.5)
+        assert await status(client, 1) == 200, "the idle time and the delay together exceed the timeout"
+        assert await status(client, 4) == 503, "on a reused connection"
+        assert await status(client, 4) == 503, "on a new connection"
+        assert await status(client, 0) == 200
+    assert delays_s == [0, 1, 4, 4, 0], "no request was aborted and repeated"
