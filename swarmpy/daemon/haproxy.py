@@ -22,6 +22,8 @@ REQUESTS = "haproxy.requests"
 """The FIFO in `run/` to which HAProxy logs requests. The worker reads it; meanwhile the lines wait in the pipe."""
 SUCCESSOR_DIRECTORY = "n"
 """The directory of a successor's files, next to the configuration file. Its name is short, as it holds sockets."""
+STAGED_SUFFIX = ".staged"
+"""Marks the files in the successor's directory that replace the configuration and its files when it is promoted."""
 REPLACE_REQUEST = "replace"
 """A file next to the configuration file that asks the worker to replace HAProxy."""
 FINISH_LIMIT_S = 3600
@@ -56,3 +58,12 @@ def command_line(config_path: str) -> list[str]:
         return []
     directory, name = os.path.split(config_path)
     return ["haproxy", "-db", "-L", f"config-{checksum:08x}", "-C", directory, "-f", name]
+
+
+def install_staged_files(config_path: str) -> None:
+    """Move a successor's staged files into place, with the configuration last. Raises OSError."""
+    directory, config_name = os.path.split(config_path)
+    source = os.path.join(directory, SUCCESSOR_DIRECTORY)
+    names = (name.removesuffix(STAGED_SUFFIX) for name in os.listdir(source) if name.endswith(STAGED_SUFFIX))
+    for name in sorted(names, key=lambda name: name == config_name):
+        os.rename(os.path.join(source, name + STAGED_SUFFIX), os.path.join(directory, name))

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from swarmpy.linux.epoll_loop import Loop
     from swarmpy.linux.json_request import Request
 
-_ABANDONED_LIMIT_S = 10
+_FAILED_LIMIT_S = 10
 
 
 class HaproxyRunner:
@@ -107,7 +107,7 @@ class HaproxyRunner:
                     self._promote(request.get_str("admin_socket"))
                 case "abandon":
                     self._error = request.get_str("error")
-                    self._abandon_successor()
+                    self._abandon_successor(_FAILED_LIMIT_S)
                 case "restart":
                     self.sync()
                     self.current.restart()
@@ -142,9 +142,13 @@ class HaproxyRunner:
         self._successor.start_once()
 
     def _promote(self, admin_socket: str) -> None:
-        """Make the successor the current process, whose configuration the worker has just written."""
+        """Make the successor the current process.
+
+        The configuration file changes in this same step, because `sync` restarts a process that does not match it.
+        """
         if not self._successor.alive:
             raise RequestError("failed", f"HAProxy's successor has exited: {self._successor.failure_reason}")
+        haproxy.install_staged_files(self._config_path)
         own_socket = os.path.join(self._directory, haproxy.SUCCESSOR_DIRECTORY, os.path.basename(admin_socket))
         os.rename(own_socket, os.path.join(self._directory, os.path.basename(haproxy.SOCKET)))
         self._retire(self.current, haproxy.FINISH_LIMIT_S)
@@ -152,8 +156,9 @@ class HaproxyRunner:
         self.current.rename(self._name, haproxy.command_line(self._config_path))
         self.current.ensure_running()
 
-    def _abandon_successor(self) -> None:
-        self._retire(self._successor, _ABANDONED_LIMIT_S)
+    def _abandon_successor(self, limit_s: int = haproxy.FINISH_LIMIT_S) -> None:
+        """Retire the successor. One that a dead worker has left behind is serving its share of the clients."""
+        self._retire(self._successor, limit_s)
         self._successor = self._new_child(f"{self._name}-next", [])
 
     def _retire(self, child: ChildProcess, limit_s: int) -> None:

@@ -53,13 +53,15 @@ class ProcessSupervisor:
     async def step(self, step: str, **fields: Any) -> dict[str, Any]:
         directory = self._config.with_name(haproxy.SUCCESSOR_DIRECTORY)
         if step == "start":
+            if self._successor is not None and self._successor.returncode is None:
+                self._retire(self._successor)
             _, *arguments = haproxy.command_line(str(directory / self._config.name))
             sockets = ("-x", fields["sockets"])
             self._successor = await self._start([self.successor_program, *arguments, *sockets])
         elif step == "promote":
+            haproxy.install_staged_files(str(self._config))
             (directory / fields["admin_socket"]).rename(self._config.with_name(Path(haproxy.SOCKET).name))
-            self.current.send_signal(signal.SIGUSR1)
-            self.old.append(self.current)
+            self._retire(self.current)
             self.current, self._successor, self._argv = self._successor, None, haproxy.command_line(str(self._config))
         elif step == "restart":
             await self.kill()
@@ -75,6 +77,10 @@ class ProcessSupervisor:
             "old_pids": [process.pid for process in self.old if process.returncode is None],
             "successor_exit": f"exit status {status}" if status else "",
         }
+
+    def _retire(self, process: asyncio.subprocess.Process) -> None:
+        process.send_signal(signal.SIGUSR1)
+        self.old.append(process)
 
     async def _start(self, argv: Sequence[str]) -> asyncio.subprocess.Process:
         path = self._config.parent.with_name(haproxy.REQUESTS)

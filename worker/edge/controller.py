@@ -38,7 +38,7 @@ from swarmpy.worker.edge.plan import (
     ready_ports,
     with_removed_routes,
 )
-from swarmpy.worker.edge.predecessors import Predecessor, Predecessors
+from swarmpy.worker.edge.predecessors import Predecessors
 from swarmpy.worker.edge.process import HaproxyProcess, ProcessSettings, Publisher
 from swarmpy.worker.edge.runtime_api import Certificate, RuntimeApi, ServerStats
 from swarmpy.worker.edge.stalled_requests import retry_stalled_requests
@@ -381,7 +381,7 @@ class EdgeController:
             self._failed_replacement = _FailedReplacement(settings, self._clock.monotonic() + REPLACE_RETRY_S, problem)
             return False
         log.info("haproxy_replaced", old_pid=pid)
-        self._predecessors.add(pid, Predecessor(api))
+        self._predecessors.add(pid, api)
         self._contents = self._failed_replacement = None
         self._traffic_reading = self._route_reading = _Reading(self._clock.monotonic(), {})  # the counters start again
         return True

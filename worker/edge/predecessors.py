@@ -6,7 +6,6 @@ request on to its successor.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -22,18 +21,6 @@ MAX_PREDECESSORS: Final = 24
 """Each process needs as much memory as the current one, so the oldest is ended when there are more."""
 
 
-@dataclass(slots=True)
-class Predecessor:
-    """A replaced process, with a control connection that was opened while it listened; None if that is lost."""
-
-    api: HeldRuntimeApi | None
-
-    def disconnect(self) -> None:
-        if self.api is not None:
-            self.api.close()
-        self.api = None
-
-
 class Predecessors:
     """Tracks the replaced processes of one HAProxy. swarmpyd ends each of them at its deadline.
 
@@ -43,34 +30,36 @@ class Predecessors:
 
     def __init__(self, supervisor: Supervisor) -> None:
         self._supervisor = supervisor
-        self._processes: dict[int, Predecessor] = {}
+        # By PID, the control connection that was opened while each process listened; None if that is lost.
+        self._processes: dict[int, HeldRuntimeApi | None] = {}
         self._is_listed = False
         self.active: dict[Server, int] = {}
 
     @property
     def may_hide_requests(self) -> bool:
         """Whether a process has requests that `active` lacks."""
-        return any(process.api is None for process in self._processes.values())
+        return None in self._processes.values()
 
-    def add(self, pid: int, process: Predecessor) -> None:
-        self._processes[pid] = process
+    def add(self, pid: int, api: HeldRuntimeApi) -> None:
+        self._processes[pid] = api
 
     def close(self) -> None:
-        for process in self._processes.values():
-            process.disconnect()
+        for pid in self._processes:
+            self._disconnect(pid)
 
     async def poll(self) -> None:
         """Count the processes' requests, release those that have finished, and end the oldest if there are too many."""
         self.active = {}
-        for process in self._processes.values():
-            await self._count_requests(process)
+        for pid, api in self._processes.items():
+            if api is not None:
+                await self._count_requests(pid, api)
         if self._is_listed and not self._processes:
             return
         try:
             pids = (await self._supervisor.step("status"))["old_pids"]
             for pid in self._processes.keys() - pids:
-                self._processes.pop(pid).disconnect()
-            self._processes |= {pid: Predecessor(None) for pid in pids if pid not in self._processes}
+                self._disconnect(pid)
+            self._processes = {pid: self._processes.get(pid) for pid in pids}
             self._is_listed = True
             if oldest := pids[:-MAX_PREDECESSORS]:
                 log.info("old_haproxy_ended", pids=oldest)
@@ -78,16 +67,19 @@ class Predecessors:
         except SwarmError as error:  # swarmpyd is restarting; the next poll tries again
             log.debug("old_haproxy_unknown", error=error.message)
 
-    async def _count_requests(self, process: Predecessor) -> None:
-        if process.api is None:
-            return
+    async def _count_requests(self, pid: int, api: HeldRuntimeApi) -> None:
         try:
-            if not await process.api.has_clients():
-                process.disconnect()  # the control connection alone would keep the process running
+            if not await api.has_clients():
+                self._disconnect(pid)  # the control connection alone would keep the process running
                 return
-            for server, stats in (await process.api.read_stats()).items():
+            for server, stats in (await api.read_stats()).items():
                 if stats.active:
                     self.active[server] = self.active.get(server, 0) + stats.active
         except SwarmError as error:
             log.info("old_haproxy_disconnected", error=error.message)
-            process.disconnect()
+            self._disconnect(pid)
+
+    def _disconnect(self, pid: int) -> None:
+        if (api := self._processes[pid]) is not None:
+            api.close()
+        self._processes[pid] = None

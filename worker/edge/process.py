@@ -264,25 +264,19 @@ class HaproxyProcess:
         name, directory = handover.new_admin_socket(), self._successor_directory
 
         def render() -> dict[str, str]:
-            return handover.loaded_files(self._render_files(settings, name), self._config_path.name, snapshot)
+            # After a crash, swarmpyd starts an empty HAProxy from the staged files, and never one with outdated routes.
+            staged = {file + haproxy.STAGED_SUFFIX: text for file, text in self._render_files(settings).items()}
+            return staged | handover.loaded_files(self._render_files(settings, name), self._config_path.name, snapshot)
 
         async with handover.successor_files(directory, await asyncio.to_thread(render)):
             await handover.start_successor(self.supervisor, directory / name, f"../{config.ADMIN_SOCKET}")
-            # After a crash, swarmpyd starts an empty HAProxy from these files, and never one with outdated routes.
-            await asyncio.to_thread(self._write_files, settings)
             await self.supervisor.step("promote", admin_socket=name)
 
     def _is_running(self) -> bool:
         return self._config_path.exists() and json_lines.is_listening(str(self.admin_socket))
 
     async def _differs(self, settings: ProcessSettings) -> bool:
-        return await asyncio.to_thread(lambda: self._read_config() != self._render_config(settings))
-
-    def _read_config(self) -> str:
-        try:
-            return self._config_path.read_text()
-        except FileNotFoundError:
-            return ""
+        return await asyncio.to_thread(lambda: self._config_path.read_text() != self._render_config(settings))
 
     async def _describe_problems(self, problems: Mapping[Listener, int], publishers: Sequence[Publisher]) -> list[str]:
         services, messages = {publisher.port: f"service {publisher.service}" for publisher in publishers}, []

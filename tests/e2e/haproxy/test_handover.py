@@ -95,6 +95,28 @@ async def test_a_successor_that_fails_leaves_the_old_process_serving(rig):
     await until(lambda: rig.haproxy is not old and not rig.controller.status[1], what="the next attempt succeeds")
 
 
+async def test_a_worker_that_dies_just_before_the_promotion_loses_no_request(rig, monkeypatch):
+    await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
+    old, step, is_promoting = rig.haproxy, rig.supervisor.step, asyncio.Event()
+
+    async def hang_at_first_promotion(name, **fields):
+        if name == "promote" and not is_promoting.is_set():
+            is_promoting.set()
+            await asyncio.Future()
+        return await step(name, **fields)
+
+    monkeypatch.setattr(rig.supervisor, "step", hang_at_first_promotion)
+    async with websocket(rig) as socket, steady_load(rig):
+        state = rig.controller.state
+        changed = replace(state, settings=replace(state.settings, large_headers=False))
+        rig.controller.set_state(changed, 0)
+        await is_promoting.wait()
+        await rig.restart_controller()
+        rig.controller.set_state(changed, 0)
+        await until(lambda: rig.haproxy not in (old, None), what="the next worker has replaced HAProxy")
+        assert await echoes(socket)
+
+
 @pytest.mark.parametrize("restarts_worker", [False, True])
 async def test_a_task_is_busy_while_the_old_process_has_its_request(rig, app, restarts_worker):
     await rig.set_routes(*ROUTES, certificates=[CERTIFICATE])
