@@ -122,7 +122,7 @@ async def test_one_login_at_oauth2_proxy_serves_two_tools(node):
         "OAUTH2_PROXY_REDIRECT_URL": f"https://login.example.com:{HTTPS_PORT}/oauth2/callback",
     }
     command = ["sh", "-c", f"exec {needs.locate('oauth2-proxy')} --http-address=$$SWARMPY_NODE_ADDR:$$PORT"]
-    claims = json.dumps({"sub": "anna", "email": "anna@example.com", "email_verified": True})
+    claims = json.dumps({"sub": "anna", "email": "anna@example.com", "email_verified": True, "groups": ["staff"]})
     provider = await asyncio.create_subprocess_exec(
         sys.executable, "-m", "oidc_provider_mock", f"--port={port}", f"--user-claims={claims}"
     )
@@ -130,6 +130,8 @@ async def test_one_login_at_oauth2_proxy_serves_two_tools(node):
         stack.push_async_callback(provider.wait)
         stack.callback(provider.kill)
         tools = {name: routed(f"{tool_route.replace('grafana', name)},tls=internal") for name in ("grafana", "wiki")}
+        for group in ("staff", "admins"):
+            tools[group] = routed(f"{tool_route.replace('grafana', group)}/?allowed_groups={group},tls=internal")
         await until(lambda: asyncio.to_thread(is_listening, "127.0.0.1", port), what="the provider listens")
         login = routed(f"{login_route},tls=internal") | {"command": command, "environment": environment}
         await deploy(node, "sso", services={"login": login})
@@ -139,9 +141,14 @@ async def test_one_login_at_oauth2_proxy_serves_two_tools(node):
         page = await browser.new_page()
         await page.set_extra_http_headers({"X-Auth-Request-Email": "boss@example.com"})
         await page.goto(first := f"https://grafana.example.com:{HTTPS_PORT}/d/home?from=now")
+        second_tab = await page.context.new_page()
+        await second_tab.goto(f"https://wiki.example.com:{HTTPS_PORT}/")  # starts another login
         await page.get_by_role("button", name="anna").click()
         await expect(page).to_have_url(first, timeout=30_000)
         for url in (first, f"https://wiki.example.com:{HTTPS_PORT}/"):
             response = await page.goto(url)
             assert response.request.redirected_from is None
             assert (await response.json())["headers"]["x-auth-request-email"] == "anna@example.com"
+        for group, status in (("staff", 200), ("admins", 403)):
+            url = f"https://{group}.example.com:{HTTPS_PORT}/?allowed_groups=staff"  # a client cannot choose the group
+            assert (await page.goto(url)).status == status
