@@ -79,7 +79,7 @@ def _with_routes(
 ) -> tuple[Backend, ...]:
     """Return the backends with the routes that depend on the whole stack, and without any that would open a site."""
     if product == "Traefik":
-        suggestions = traefik.suggest(specs, {spec.name: _default_port(spec, "PORT") for spec in specs})
+        suggestions = traefik.suggest(specs)
         pairs = ((backend.spec, suggestions[backend.spec.name]) for backend in backends)
         return tuple(
             Backend(spec, tuple(own.routes if own.is_complete else ()), tuple(own.notes)) for spec, own in pairs
@@ -135,10 +135,7 @@ def _has_traefik_labels(labels: Mapping[str, str]) -> bool:
 
 
 def _traefik_backend(spec: ServiceSpec) -> Backend | None:
-    labels = {key.lower(): value for key, value in spec.task.container.labels.items()}
-    if not _has_traefik_labels(labels):
-        return None
-    return Backend(spec, ())
+    return Backend(spec, ()) if _has_traefik_labels(spec.task.container.labels) else None
 
 
 def _nginx_backend(spec: ServiceSpec) -> Backend | None:

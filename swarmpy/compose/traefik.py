@@ -1,63 +1,72 @@
 """Suggestions of routes for services that have Traefik's labels. Nothing is converted automatically.
 
-A suggestion must never admit more clients than Traefik does. If one router of a host cannot be translated and may
-restrict access, no route is suggested for that host at all, since a shorter path would get the router's requests.
+A suggestion is exact or has a note on how it differs, and never admits more than Traefik does. If a router of a host
+cannot be translated, no route is suggested for that host at all, since a shorter path would get the router's requests.
 """
 
 from __future__ import annotations
 
 import json
 import re
+from collections import ChainMap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.compose import traefik_middlewares as middlewares
 from swarmpy.compose.order import StackService
-from swarmpy.compose.traefik_middlewares import Translation, listed, split_list
+from swarmpy.compose.traefik_middlewares import GUARDS, TRUE, Settings, Translation, listed, sections, translate
+from swarmpy.errors import SwarmError, invalid
+from swarmpy.model.deploys.restrictions import open_twins
 from swarmpy.model.networking.route import RouteSpec
+from swarmpy.model.networking.route_options import RedirectSpec
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.parsing.routes import format_options
+from swarmpy.model.validate.routes import check_routes
+from swarmpy.model.workload.route_claims import RouteClaims
+from swarmpy.parsing.routes import format_options, normalize_host, normalize_path
 
-_RULE_LABEL: Final = re.compile(r"traefik\.http\.routers\.([^.]+)\.rule")
-_SERVICE_LABEL: Final = re.compile(r"traefik\.http\.services\.([^.]+)\.loadbalancer\.(.+)")
-_MATCHERS: Final = re.compile(r"Host\(([^()]*)\)(?:&&PathPrefix\(`(/[\w./~-]*)`\))?")
-_HOST: Final = re.compile(r"`([\w.-]+)`")
-_ENTRY_POINT: Final = re.compile(r"(?:--|traefik_)entrypoints[._]([\w-]+?)[._](address|http[._]middlewares)=(.*)")
-_PRIVATE_NAME: Final = re.compile(r"intern|priv|local|lan\b|vpn|tail|admin")
-_SECURE_NAME: Final = re.compile(r"(?<!in)secure|https|tls|ssl|443")
-_ANY_HOST: Final = "*"
+_MATCHERS: Final = re.compile(r"Host\(((?:`[\w.-]+`,?)+)\)(?:&&PathPrefix\(`((?:/[\w.~-]+)*/?)`\))?", re.ASCII)
+_CONDITION_GROUP: Final = re.compile(r"&&\((?:[^()]|\([^()]*\))*\)")
+_CAVEAT: Final = "a route redirects HTTP to HTTPS with 308, and does not normalize paths"
+_USUAL_ENTRY_POINT: Final = re.compile(r"https?|web|(?:web[_-]?)?secured?")
 
 
 @dataclass
 class Suggestion:
-    """The routes for a service in the short syntax, and notes on what they leave out or why some are missing."""
+    """The routes for a service in the short syntax, and notes on how they differ or why some are missing."""
 
     routes: list[str] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
     is_complete: bool = True
 
 
-@dataclass(frozen=True)
-class _Router:
-    """A router's translation for one host and path. `target` is empty if a route cannot express its rule."""
+@dataclass(kw_only=True)
+class _Router(Translation):
+    """A router's translation for one host and path `prefix`. `obstacle` says why there is none, if so.
 
-    service: str
-    route: RouteSpec
-    target: str
-    translation: Translation
+    If no route can express the rule, the prefix is empty, and the host may be `*`.
+    """
+
+    name: str
+    service: ServiceSpec
+    prefix: str
+    priority: int
+    obstacle: str = ""
+
+    @property
+    def only_redirects(self) -> bool:
+        return self.redirects_http and self.scheme != "https"
 
 
 def route_suggestions(services: Sequence[StackService]) -> Iterator[str]:
     """Yield a hint for each service without routes that has Traefik's routers."""
-    suggestions = suggest([service.spec for service in services], {})
+    suggestions = suggest([service.spec for service in services])
     for service in (service for service in services if not service.spec.routes):
         found = suggestions[service.spec.name]
         if found.routes:
             verb = "can do without Traefik" if found.is_complete else "can have some of its routes"
-            yield "; ".join((f"services.{service.short} {verb}: {route_list(found.routes)}", *found.notes))
+            yield "; ".join((f"services.{service.short} {verb} ({_CAVEAT}): {route_list(found.routes)}", *found.notes))
         elif not found.is_complete:
             yield f"services.{service.short}: {'; '.join(found.notes)}"
 
@@ -67,129 +76,141 @@ def route_list(routes: Iterable[str]) -> str:
     return f"x-swarmpy: {{routes: {json.dumps(list(routes), ensure_ascii=False).replace('$', '$$')}}}"
 
 
-def suggest(specs: Sequence[ServiceSpec], default_ports: Mapping[str, str]) -> dict[str, Suggestion]:
-    """Return the suggestion for each service of a stack, by name. A port that is unknown is written as `PORT`."""
-    labels = {spec.name: _labels(spec) for spec in specs}
-    defined, entry_points = middlewares.definitions(labels.values()), _entry_points(specs)
-    routers = [
-        router
-        for name, own in labels.items()
-        for router in _routers(name, own, default_ports.get(name, "PORT"), defined, entry_points)
-    ]
-    obstacles = {router.route.host: router.translation.obstacle for router in routers if router.translation.obstacle}
-    chosen: dict[str, _Router] = {}
-    # Several routers may share an address, such as one for HTTP without middlewares, and one for HTTPS with a password.
-    for router in sorted((router for router in routers if router.target), key=_strictness):
-        chosen[router.route.address] = router
-    suggestions = {name: Suggestion(notes=list(_differences(own))) for name, own in labels.items()}
-    for router in (router for router in routers if chosen.get(router.route.address) is router):
-        found, host = suggestions[router.service], router.route.host
-        if obstacle := obstacles.get(host) or obstacles.get(_ANY_HOST):
-            found.notes, found.is_complete = [*found.notes, f"no route is suggested for {host}: {obstacle}"], False
-        else:
-            options = format_options(replace(router.route, **router.translation.fields))
-            found.routes.append(",".join((f"{router.route.address}:{router.target}", *options)))
-            found.notes += router.translation.notes
-            if router.translation.restrictions and (path := router.route.path) != "/":
-                found.notes.append(f"the route restricts {path} and {path}/*, but not a path such as {path}.php")
-        found.notes = list(dict.fromkeys(found.notes))
+def suggest(specs: Sequence[ServiceSpec]) -> dict[str, Suggestion]:
+    """Return the suggestion for each service of a stack, by name."""
+    routers = sorted(_routers(specs), key=lambda router: (router.scheme != "https", -router.priority))
+    # Routes serve HTTPS, so a router for plain HTTP counts only if its host has no router for HTTPS.
+    secure = {router.route.host for router in routers if router.scheme == "https"}
+    serving = [router for router in routers if not (router.scheme == "http" and router.route.host in secure)]
+    served = {"*", *(router.route.host for router in serving if not router.only_redirects)}
+    serving = [router for router in serving if not (router.only_redirects and router.route.host in served)]
+    # Each address gets the route of its first router, if that route may also get the requests of all competitors.
+    chosen = {router.route.address: router for router in reversed(serving) if router.prefix}
+    obstacles = {router.route.host: "its routers only redirect to HTTPS" for router in serving if router.only_redirects}
+    obstacles |= {router.route.host: router.obstacle for router in serving if router.prefix and router.obstacle}
+    for router in chosen.values():
+        for other in (other for other in routers if _competes(other, router)):
+            if obstacle := _compare(other, router):
+                obstacles.setdefault(router.route.host, obstacle)
+    suggestions = {spec.name: Suggestion() for spec in specs}
+    for router in serving:
+        found, route, notes = suggestions[router.service.name], router.route, []
+        if not router.prefix:
+            notes, found.is_complete = [f"no route can express the rule of router {router.name}"], False
+        elif route.host in obstacles:
+            notes, found.is_complete = [f"no route is suggested for {route.host}: {obstacles[route.host]}"], False
+        elif chosen[route.address] is router:
+            if router.prefix != route.path:  # `/api/` does not admit `/api`
+                route = replace(route, redirects=(RedirectSpec(route.path, router.prefix, 307),))
+            found.routes.append(",".join((f"{route.address}:{route.port}", *format_options(route))))
+            notes = router.notes
+        found.notes = list(dict.fromkeys((*found.notes, *notes)))
     return suggestions
 
 
-def _strictness(router: _Router) -> tuple[int, int]:
-    return router.translation.restrictions, len(router.translation.options)
+def _competes(other: _Router, router: _Router) -> bool:
+    """Return whether Traefik may give `other` a request that the route of `router` would get."""
+    if other.route.host not in ("*", router.route.host) or {router.scheme, other.scheme} == {"http", "https"}:
+        return False
+    if other.priority < router.priority or (other.name, other.service) == (router.name, router.service):
+        return False
+    has_own_route = other.prefix.endswith("/") and not other.only_redirects
+    return router.prefix.startswith(other.prefix) or (router.route.covers(other.route.path) and not has_own_route)
 
 
-def _labels(spec: ServiceSpec) -> dict[str, str]:
-    labels = {key.lower(): value for key, value in (spec.task.container.labels | spec.labels).items()}
-    return {} if labels.get("traefik.enable", "").lower() == "false" else labels
-
-
-def _entry_points(specs: Iterable[ServiceSpec]) -> dict[str, dict[str, str]]:
-    """Return the address and the middlewares of each entry point that a Traefik of the stack has in its settings."""
-    found: dict[str, dict[str, str]] = {}
-    for container in (spec.task.container for spec in specs):
-        for match in filter(None, map(_ENTRY_POINT.fullmatch, map(str.lower, (*container.args, *container.env)))):
-            found.setdefault(match[1], {})["address" if match[2] == "address" else "middlewares"] = match[3]
-    return found
-
-
-def _routers(
-    service: str,
-    labels: Mapping[str, str],
-    default_port: str,
-    defined: middlewares.Definitions,
-    entry_points: Mapping[str, Mapping[str, str]],
-) -> Iterator[_Router]:
-    targets = {name: _target(settings, default_port) for name, settings in _backends(labels).items()}
-    distinct = set(targets.values())
-    default_target = distinct.pop() if len(distinct) == 1 else default_port
-    for match in filter(None, map(_RULE_LABEL.fullmatch, labels)):
-        prefix = match[0].removesuffix("rule")
-        settings = {key.removeprefix(prefix): value for key, value in labels.items() if key.startswith(prefix)}
-        own = [name.lower() for name in listed(settings, "entrypoints")]
-        inherited = (entry_points.get(name, {}).get("middlewares", "") for name in own or entry_points)
-        names = [*split_list(",".join(inherited)), *listed(settings, "middlewares")]
-        backend, rule = settings.get("service", "").lower(), "".join(settings["rule"].replace('"', "`").split())
-        obstacle = _router_obstacle(settings, {name: entry_points.get(name, {}).get("address", "") for name in own})
-        is_plain = len(own) == 1 and not _SECURE_NAME.search(own[0]) and not any(key[:3] == "tls" for key in settings)
-        routes = [] if backend.endswith("@internal") else _routes(rule)  # `@internal` is Traefik's dashboard or API
-        for route in routes:
-            translation = Translation(obstacle=obstacle) if obstacle else middlewares.translate(route, names, defined)
-            if not (is_plain and translation.redirects_to_https):  # such a router passes no request on
-                yield _Router(service, route, targets.get(backend.partition("@")[0], default_target), translation)
-        if not routes and backend != "api@internal":
-            translation = middlewares.translate(RouteSpec("", 0), names, defined)
-            is_denied = backend == "noop@internal" and not names
-            if obstacle or translation.obstacle or translation.restrictions or is_denied:
-                blocked = Translation(obstacle=f"router {match[1]} may restrict access, and no route has such a rule")
-                hosts = [host for text in re.findall(r"Host\(([^()]*)\)", rule) for host in _HOST.findall(text)]
-                yield from (_Router(service, RouteSpec(host.lower(), 0), "", blocked) for host in hosts or [_ANY_HOST])
-
-
-def _router_obstacle(settings: Mapping[str, str], addresses: Mapping[str, str]) -> str:
-    """Return how a router's own settings may restrict access. `addresses` has those of its entry points, if known."""
-    if (options := settings.get("tls.options", "default")) != "default":
-        return f"its TLS options {options} are defined elsewhere, and may require a client certificate"
-    public = (name for name, address in addresses.items() if address.rpartition(":")[0] in ("", "0.0.0.0", "[::]"))
-    if addresses and all(map(_PRIVATE_NAME.search, public)):
-        return f"its entry point {next(iter(addresses))} may be private, whereas routes are served on every address"
+def _compare(other: _Router, router: _Router) -> str:
+    """Return why the route of `router` must not get requests of `other`. If it may, add a note on any difference."""
+    is_below = len(other.route.path) > len(router.route.path)
+    requests = f"paths such as {other.prefix}.php" if is_below else "requests"
+    lost = f"the route for {router.route.address} would get {requests} that Traefik gives to router {other.name}"
+    is_looser = any(getattr(other.route, key) not in (getattr(router.route, key), (), "", None) for key in GUARDS)
+    if other.obstacle or is_looser or other.route.host == "*" or (other.only_redirects and router.scheme == "http"):
+        return f"{lost}, which may restrict them"
+    if not is_below and (other.service, other.route.port) != (router.service, router.route.port):
+        return f"{lost}, which sends them elsewhere"
+    if not other.only_redirects and format_options(other.route) != format_options(router.route):
+        router.notes.append(lost)
     return ""
 
 
-def _differences(labels: Mapping[str, str]) -> Iterator[str]:
-    """Yield a note on each load balancer setting in a service's labels that would work differently with routes."""
-    settings = [setting for backend in _backends(labels).values() for setting in backend.items()]
-    if any(key.startswith("sticky.cookie.") for key, _ in settings):
-        yield "the sticky cookie's name and attributes cannot be set"
-    if ("server.scheme", "h2c") in settings:
-        yield "only gRPC requests reach the tasks over HTTP/2"
-    if any(key == "serverstransport" for key, _ in settings):
-        yield "routes do not verify the tasks' certificates"
+def _routers(specs: Sequence[ServiceSpec]) -> Iterator[_Router]:
+    flags: dict[str, str] = {}  # Traefik's own settings, if it is in the stack
+    for container in (spec.task.container for spec in specs):
+        words = (*container.args, *(re.sub("^TRAEFIK_", "--", entry).replace("_", ".") for entry in container.env))
+        flags |= re.findall(r"(?m)--([^\s=]+)[=\s](?!--)(.+?)(?= --|$)", "\n".join(words).lower())
+    default = "false" if any(key.endswith(".exposedbydefault") and flags[key] not in TRUE for key in flags) else "true"
+    labeled = [(spec, {k.lower(): v for k, v in (spec.task.container.labels | spec.labels).items()}) for spec in specs]
+    labeled = [(spec, labels) for spec, labels in labeled if labels.get("traefik.enable", default).lower() in TRUE]
+    defined = sections(ChainMap(*(labels for _, labels in labeled)), "traefik.http.middlewares.")
+    for spec, labels in labeled:
+        claims = RouteClaims()
+        claims.add("another service", (route for other in specs if other is not spec for route in other.routes))
+        for name, settings in sections(labels, "traefik.http.routers.").items():
+            for router in _alternatives(name, spec, settings):
+                try:
+                    translate(router, [*_inherited(settings, flags), *listed(settings, "middlewares")], defined)
+                    _set_backend(router, settings.get("service", ""), sections(labels, "traefik.http.services."))
+                    _check(router, claims)
+                except SwarmError as error:
+                    router.obstacle = error.message
+                yield router
 
 
-def _backends(labels: Mapping[str, str]) -> dict[str, dict[str, str]]:
-    """Return the load balancer settings of each Traefik service, in lower case."""
-    backends: dict[str, dict[str, str]] = {}
-    for key, value in labels.items():
-        if match := _SERVICE_LABEL.fullmatch(key):
-            backends.setdefault(match[1], {})[match[2]] = value.lower()
-    return backends
+def _alternatives(name: str, spec: ServiceSpec, settings: Settings) -> Iterator[_Router]:
+    """Yield a router without options for each host and path of its rule."""
+    text, priority = settings.get("rule", ""), re.fullmatch(r"-?[1-9][0-9]{0,18}", settings.get("priority", ""))
+    rule = re.sub(r"\s*([(),&|])\s*", r"\1", text.strip().replace('"', "`"))
+    matches = [_MATCHERS.match(part) for part in _CONDITION_GROUP.sub("&&", rule).split("||")]
+    is_exact = all(match and match[0] == match.string for match in matches)
+    places = [(host, match[2] or "/") for match in filter(None, matches) for host in re.findall(r"[^`,]+", match[1])]
+    entry_points = {name.lower() for name in listed(settings, "entrypoints")}
+    has_tls = any(key.startswith("tls") for key in settings) and settings.get("tls", "true").lower() in TRUE
+    scheme = "https" if has_tls or entry_points - {"web", "http"} else "http" if entry_points else ""
+    rank = int(priority[0]) if priority else len(text)
+    for host, prefix in places if all(matches) or not rule else [("*", "/")]:
+        route = RouteSpec(normalize_host(host), 0, normalize_path(prefix) if is_exact else "/")
+        yield _Router(route, scheme, name=name, service=spec, prefix=prefix if is_exact else "", priority=rank)
 
 
-def _target(settings: Mapping[str, str], default_port: str) -> str:
-    """Convert a Traefik service's load balancer settings to the target of a route, such as `8080,sticky`."""
-    port = settings.get("server.port", "")
-    has_cookie = any(key.startswith("sticky") for key in settings)
-    is_sticky = has_cookie and "false" not in (settings.get("sticky"), settings.get("sticky.cookie"))
-    scheme = ",scheme=https" if settings.get("server.scheme") == "https" else ""
-    return f"{port if port.isdecimal() else default_port}{',sticky' if is_sticky else ''}{scheme}"
+def _inherited(settings: Settings, flags: Settings) -> Iterator[str]:
+    """Yield the middlewares of a router's entry points. Raise INVALID_ARGUMENT if those or TLS may restrict access."""
+    entry_points = sections(flags, "entrypoints.")
+    own = {name: entry_points.get(name, {}) for name in map(str.lower, listed(settings, "entrypoints"))}
+    for name, known in (own or entry_points or {"web": {}}).items():
+        host, _, port = known.get("address", "").rpartition(":")
+        is_public = host in ("", "0.0.0.0", "[::]") and (port in ("80", "443") or _USUAL_ENTRY_POINT.fullmatch(name))
+        if not is_public and (own or host):
+            raise invalid(f"its entry point {name} may be private, whereas routes are served on every address")
+        if (options := settings.get("tls.options", known.get("http.tls.options", "default"))) != "default":
+            raise invalid(f"its TLS options {options} are defined elsewhere, and may require a client certificate")
+        yield from listed(known, "http.middlewares")
 
 
-def _routes(rule: str) -> list[RouteSpec]:
-    """Return the host and path of each alternative in a rule without spaces; none if routes cannot express the rule."""
-    matches = [match for part in rule.split("||") if (match := _MATCHERS.fullmatch(part))]
-    if len(matches) <= rule.count("||"):
-        return []
-    paths = ((match[1], (match[2] or "").removesuffix("/") or "/") for match in matches)
-    return [RouteSpec(host.lower(), 0, path) for hosts, path in paths for host in _HOST.findall(hosts)]
+def _set_backend(router: _Router, name: str, backends: Mapping[str, Settings]) -> None:
+    """Set a route's port and balancing from the Traefik service `name`. `backends` are those in the same labels."""
+    name = re.sub("@(docker|swarm)$", "", name.lower()) or ", ".join(backends)
+    own = {key.removeprefix("loadbalancer."): value.lower() for key, value in backends.get(name, {}).items()}
+    if name and (not own or any(key.startswith(("server.url", "middlewares", "weighted")) for key in own)):
+        raise invalid(f"its service {name} is not simply one port of these containers")
+    exposed = [str(port.target) for port in router.service.endpoint.ports if not port.publish]
+    if not (port := own.pop("server.port", "")) and len(exposed) == len(router.service.endpoint.ports) == 1:
+        port = exposed[0]
+        router.notes.append(f"port {port} is from `expose`, but Traefik prefers a lower one that the image exposes")
+    if not re.fullmatch("[0-9]{1,5}", port):
+        raise invalid("its port is unknown; add the label traefik.http.services.NAME.loadbalancer.server.port")
+    has_cookie = any(key.startswith("sticky") for key in own)
+    sticky = has_cookie and "false" not in (own.pop("sticky", ""), own.pop("sticky.cookie", ""))
+    router.route = replace(router.route, port=int(port), sticky=sticky, backend_tls=own.get("server.scheme") == "https")
+    left_out = (key for key, value in own.items() if (key, value[:4]) != ("server.scheme", "http"))
+    router.notes += (f"the load balancer's {key} has no equivalent" for key in left_out)
+
+
+def _check(router: _Router, claims: RouteClaims) -> None:
+    """Raise INVALID_ARGUMENT if the stack file would not accept a router's route, and note what else it needs."""
+    route, spec = router.route, replace(router.service, routes=(router.route,))
+    problems = (claims.conflict(route), *(problem.message for problem in check_routes(spec)))
+    if router.prefix and (problem := next(filter(None, problems), "")):
+        raise invalid(f"a stack file would refuse its route ({problem})")
+    router.notes += (f"remove port {port.target} from `ports`, where it is open to all" for port in open_twins(spec))
+    if (path := route.path) != "/":
+        router.notes.append(f"a path matches whole segments as spelled: {path} and {path}/*, but not {path}.php")

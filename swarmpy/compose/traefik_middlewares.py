@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
@@ -13,28 +12,20 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.networking.route import RouteSpec
-from swarmpy.model.networking.route_options import RATE_PERIODS_S
-from swarmpy.model.validate.route_options import check_options
-from swarmpy.parsing.routes import LIST_OPTIONS, RouteFields, parse_option
+from swarmpy.model.networking.route_options import RATE_PERIODS_S, ForwardAuthSpec, RateLimitSpec, RedirectSpec
+from swarmpy.parsing.routes import RouteFields
 from swarmpy.util import units
 
 Settings = Mapping[str, str]
-Definitions = Mapping[str, Mapping[str, Settings]]
-Option = tuple[str, str]
-"""The name and the value of an option, as in a route's short syntax."""
 
-_RESTRICTING: Final = ("allow", "basic-auth", "forward-auth")
-_LABEL: Final = re.compile(r"traefik\.http\.middlewares\.([^.]+)\.([^.]+)(?:\.(.*))?", re.DOTALL)
-_LABEL_PROVIDERS: Final = ("", "docker", "swarm")
-_HARMLESS: Final = frozenset(
-    {"buffering", "circuitbreaker", "compress", "contenttype", "errors", "grpcweb", "headers", "inflightreq"}
-    | {"passtlsclientcert", "ratelimit", "redirectregex", "retry", "stripprefix", "stripprefixregex"}
-)
-"""The kinds of middleware without which a route admits no more clients. Any other kind may restrict access."""
+TRUE: Final = ("1", "t", "true")
+GUARDS: Final = ("allow", "rate_limit", "basic_auth", "forward_auth", "redirects")
+"""The fields of a route that keep requests from its tasks, in the order in which a route applies them."""
+_HARMLESS: Final = ("circuitbreaker", "contenttype", "errors", "grpcweb", "retry")
 _HEADER_SWITCHES: Final = {
-    "framedeny": "X-Frame-Options:DENY",
-    "contenttypenosniff": "X-Content-Type-Options:nosniff",
-    "browserxssfilter": "X-XSS-Protection:1; mode=block",
+    "framedeny": "X-Frame-Options=DENY",
+    "contenttypenosniff": "X-Content-Type-Options=nosniff",
+    "browserxssfilter": "X-XSS-Protection=1; mode=block",
 }
 _HEADER_SETTINGS: Final = {
     "customframeoptionsvalue": "X-Frame-Options",
@@ -44,217 +35,188 @@ _HEADER_SETTINGS: Final = {
     "referrerpolicy": "Referrer-Policy",
     "permissionspolicy": "Permissions-Policy",
 }
-_CUSTOM_HEADERS: Final = {"customrequestheaders": "request-header", "customresponseheaders": "response-header"}
 _ALWAYS_DONE: Final = ("ssl", "sts", "forcestsheader", "hostsproxyheaders", "customrequestheaders.x-forwarded-proto")
-_PROBE: Final = "/probe/of/any/path"
-_LITERAL_PATH: Final = re.compile(r"(?<![/:^])((?:/[\w.~-]+)+)")
-_ALTERNATIVES: Final = re.compile(r"\((?:\?:)?([\w|-]+)\)")
+_HOST_PATTERN: Final = r"\^http(?:s\??)?://(?:\((?:\?:)?www\\?\.\)\?)?(?:\[\^/\]\+|(?:[\w-]|\\?\.)*)"
+_WHOLE_HOST_PATTERN: Final = re.compile(rf"(?:{_HOST_PATTERN}(?:/\??)?|\^?)(?:\.\*|\(\.\*\)|(?<![/?])\(\.\+\))\$?")
+"""The regular expressions that match either all URLs of a host or none, and can only keep the path whole."""
 
 
 @dataclass
 class Translation:
-    """The options for one route, and notes on what they leave out.
+    """A route with the options of a router's middlewares, and notes on how it differs from them."""
 
-    `obstacle` says why the route cannot be as restricted as it is behind Traefik; it is empty if it can.
-    """
-
-    options: dict[str, list[str]] = field(default_factory=dict)
+    route: RouteSpec
+    scheme: str  # of the router's requests; empty if it is unknown
     notes: list[str] = field(default_factory=list)
-    obstacle: str = ""
-    redirects_to_https: bool = False
-
-    @property
-    def restrictions(self) -> int:
-        """The number of options that admit only some clients."""
-        return len(self.options.keys() & _RESTRICTING)
-
-    @property
-    def fields(self) -> RouteFields:
-        """The fields of a `RouteSpec` that the options set. Raises INVALID_ARGUMENT for a bad value."""
-        return {key: value for name, texts in self.options.items() for key, value in parse_option(name, texts).items()}
+    redirects_http: bool = False
 
 
-def definitions(labels: Iterable[Mapping[str, str]]) -> dict[str, dict[str, dict[str, str]]]:
-    """Return the settings of each middleware, by its name and kind. The labels' keys must be in lower case."""
-    found: dict[str, dict[str, dict[str, str]]] = {}
-    for key, value in (label for own in labels for label in own.items()):
-        if match := _LABEL.fullmatch(key):
-            found.setdefault(match[1], {}).setdefault(match[2], {})[match[3] or ""] = value
+def sections(settings: Settings, prefix: str) -> dict[str, dict[str, str]]:
+    """Group the settings whose keys are `prefix` and then `NAME.KEY`, by name."""
+    found: dict[str, dict[str, str]] = {}
+    for key in (key for key in settings if key.startswith(prefix)):
+        name, _, rest = key.removeprefix(prefix).partition(".")
+        found.setdefault(name, {})[rest] = settings[key]
     return found
-
-
-def split_list(text: str) -> list[str]:
-    return [item.strip() for item in text.split(",") if item.strip()]
-
-
-def translate(route: RouteSpec, names: Iterable[str], defined: Definitions) -> Translation:
-    """Return the options that give a route the behavior of a list of middlewares."""
-    result, pending = Translation(), list(dict.fromkeys(names))
-    for reference in pending:  # the list grows while it is read
-        name, _, provider = reference.lower().partition("@")
-        if provider not in _LABEL_PROVIDERS or name not in defined:
-            return Translation(obstacle=f"its middleware {reference} is defined elsewhere, and may restrict access")
-        for kind, settings in defined[name].items():
-            result.redirects_to_https |= kind == "redirectscheme"
-            if kind == "chain":
-                pending += (other for other in listed(settings, "middlewares") if other not in pending)
-                continue
-            try:
-                _add(result, route, _OPTIONS.get(kind, _no_equivalent)(route, settings, name, result.notes))
-            except SwarmError as error:
-                if kind not in _HARMLESS:
-                    return Translation(obstacle=f"its middleware {name} ({kind}) {error.message}")
-                result.notes.append(f"middleware {name} ({kind}) {error.message}")
-    return result
-
-
-def _add(result: Translation, route: RouteSpec, options: Iterable[Option]) -> None:
-    """Add a middleware's options. Raise INVALID_ARGUMENT, after adding the others, if a route cannot have some."""
-    earlier, problems = set(result.options), []
-    for name, value in options:
-        if name in earlier and name in (*_RESTRICTING, "rate-limit"):
-            raise invalid("is the second of its kind, and a route has only one")
-        values = [*(result.options.get(name, ()) if name in LIST_OPTIONS else ()), value]
-        try:
-            changed = replace(route, **Translation(result.options | {name: values}).fields)
-        except SwarmError as error:
-            problems.append(error.message)
-            continue
-        if problem := next(check_options("", changed), None):
-            problems.append(problem.message)
-        else:
-            result.options[name] = values
-    if problems:
-        raise invalid(f"cannot be translated in full: {problems[0]}")
-
-
-def _no_equivalent(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterable[Option]:
-    raise invalid("has no equivalent")
 
 
 def listed(settings: Settings, key: str) -> list[str]:
     """Return the items of a setting, which may be written as `key=a,b` or as `key[0]=a`."""
-    return [item for own, text in settings.items() if own.partition("[")[0] == key for item in split_list(text)]
+    texts = (text for own, text in settings.items() if own.partition("[")[0] == key)
+    return [item.strip() for text in texts for item in text.split(",") if item.strip()]
 
 
-def _allow(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    if not (networks := listed(settings, "sourcerange")):
-        raise invalid("lists no networks")
-    if any(key.startswith("ipstrategy") for key in settings):
-        notes.append("behind another proxy, trust it with `swarmpy swarm update --route-trusted-proxy`")
-    for network in networks:
+def translate(result: Translation, names: Iterable[str], defined: Mapping[str, Settings]) -> None:
+    """Add the options for a list of middlewares. Raise INVALID_ARGUMENT if the route might admit more than they do."""
+    kinds = {name: ", ".join(sections(defined[name], "")) for name in _unchained(names, defined, ())}
+    if {"errors", "forwardauth"} <= set(kinds.values()):
+        raise invalid("`errors` may start its login, which a route cannot do; see the manual's recipe for oauth2-proxy")
+    for name, kind in kinds.items():
         try:
-            yield "allow", str(ip_network(network, strict=False))
-        except ValueError:
-            raise invalid(f"lists {network!r}, which is not a network") from None
+            if kind in _HARMLESS:
+                result.notes.append(f"middleware {name} ({kind}) has no equivalent")
+            else:
+                _add(result, name, kind, sections(defined[name], "").get(kind, {}))
+        except SwarmError as error:
+            raise invalid(f"its middleware {name} ({kind}) {error.message}") from None
 
 
-def _basic_auth(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    if header := settings.get("headerfield"):
-        raise invalid(f"names the user in the header {header}, which a client could forge through a route")
-    notes.append(f"add the secret {name}, with a line from `htpasswd -nB USER` for each user")
-    yield "basic-auth", name
-    if settings.get("removeheader", "").lower() == "true":
-        yield "request-header", "Authorization:"
+def _unchained(names: Iterable[str], defined: Mapping[str, Settings], chains: tuple[str, ...]) -> Iterator[str]:
+    """Yield the names of middlewares in the order in which they run. `chains` are those that contain `names`."""
+    for reference in names:
+        name = re.sub("@(docker|swarm)$", "", reference.lower())
+        if name not in defined:
+            raise invalid(f"its middleware {reference} is defined elsewhere, and may restrict access")
+        if name in chains:
+            raise invalid(f"its middleware {name} (chain) contains itself")
+        members = listed(defined[name], "chain.middlewares")
+        yield from _unchained(members, defined, (*chains, name)) if members else [name]
 
 
-def _forward_auth(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    match = re.fullmatch(r"http://([\w-]+)(?::(\d+))?(/.*)?", settings.get("address", ""))
+def _add(result: Translation, name: str, kind: str, settings: Settings) -> None:
+    if kind not in _KINDS:
+        raise invalid("has no equivalent, and may restrict access")
+    convert, known = _KINDS[kind]
+    if unknown := next((key for key in settings if not re.match(known, key)), None):
+        raise invalid(f"has the setting {unknown}, without which a route may admit more")
+    before, fields = result.route, convert(result, name, settings)
+    if any(getattr(before, key) for key in fields.keys() & {*GUARDS, "strip_prefix"}):
+        raise invalid("is the second of its kind, and a route has only one")
+    if "forward_auth" in fields and (before.strip_prefix or before.request_headers):
+        raise invalid("gets a request that another middleware has changed, whereas a route asks before any change")
+    if any(key in fields and getattr(before, later) for n, key in enumerate(GUARDS) for later in GUARDS[n + 1 :]):
+        result.notes.append("a route applies allow, rate-limit, basic-auth, forward-auth and redirect in this order")
+    result.route = replace(before, **fields)
+
+
+def _allow(result: Translation, name: str, settings: Settings) -> RouteFields:
+    try:
+        return {"allow": tuple(str(ip_network(text, strict=False)) for text in listed(settings, "sourcerange") or [""])}
+    except ValueError:
+        raise invalid("must list only addresses and networks") from None
+
+
+def _basic_auth(result: Translation, name: str, settings: Settings) -> RouteFields:
+    result.notes.append(f"add the secret {name}, with a line from `htpasswd -nB USER` for each user")
+    removed = ["Authorization="] if settings.get("removeheader", "").lower() in TRUE else []
+    return {"basic_auth": name, "request_headers": _last_of_each(*result.route.request_headers, *removed)}
+
+
+def _forward_auth(result: Translation, name: str, settings: Settings) -> RouteFields:
+    match = re.fullmatch(r"http://([\w-]+)(?::([0-9]{1,5}))?(/.*)?", settings.get("address", ""))
     if match is None or match[1] == "localhost":
         raise invalid("must name a service of the swarm, as in http://authelia:9091/api/authz/forward-auth")
-    if "authresponseheadersregex" in settings:
-        raise invalid("selects its identity headers by a pattern, whereas a route needs their names")
-    yield "forward-auth", f"{match[1]}:{match[2] or 80}{match[3] or ''}"
-    yield from (("auth-header", header) for header in listed(settings, "authresponseheaders"))
+    auth = ForwardAuthSpec(match[1], int(match[2] or 80), match[3] or "/")
+    result.notes.append(f"{auth.service} needs `expose: [{auth.port}]`, and its full name if it is in another stack")
+    result.notes.append("forward auth sends only the usual headers, refuses a path with `..`, and turns a 5xx into 503")
+    return {"forward_auth": auth, "auth_headers": tuple(listed(settings, "authresponseheaders"))}
 
 
-def _rate_limit(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    """Yield a limit with the same average rate, over the shortest period that also admits the burst."""
-    average, burst, period = (settings.get(key, "1") for key in ("average", "burst", "period"))
-    if "average" not in settings or average == "0":
-        return
-    period_s = int(period) if period.isdecimal() else units.parse_duration_s(period)
-    if not (average.isdecimal() and burst.isdecimal() and period_s > 0):
+def _rate_limit(result: Translation, name: str, settings: Settings) -> RouteFields:
+    """Return the highest limit that exceeds neither the burst nor the average. A route's burst is its whole limit."""
+    average, burst, period = settings.get("average", "0"), settings.get("burst", "1"), settings.get("period", "1")
+    period_s = int(period) if units.is_whole_number(period) else units.parse_duration_s(period)
+    if not (units.is_whole_number(average) and units.is_whole_number(burst) and period_s > 0):
         raise invalid("has no valid average, burst or period")
-    if any(key.startswith("sourcecriterion.request") for key in settings):
-        notes.append("the rate limit counts by the client's address")
-    counts = {unit: int(average) * seconds / period_s for unit, seconds in RATE_PERIODS_S.items()}
-    unit = next((unit for unit, count in counts.items() if count >= max(int(burst), int(average))), "h")
-    yield "rate-limit", f"{math.ceil(counts[unit])}/{unit}"
+    limits = (RateLimitSpec(min(int(burst), int(int(average) * s / period_s)), s) for s in RATE_PERIODS_S.values())
+    limit = max(limits, key=lambda limit: limit.requests / limit.period_s)
+    result.notes.append(f"{limit} is both burst and average, so it may be stricter, but counts per route and per node")
+    return {"rate_limit": limit}
 
 
-def _strip_prefix(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    if route.path not in (prefix.removesuffix("/") for prefix in listed(settings, "prefixes")):
+def _strip_prefix(result: Translation, name: str, settings: Settings) -> RouteFields:
+    path = result.route.path
+    overlapping = (text for text in listed(settings, "prefixes") if path.startswith(text) or text.startswith(path))
+    if next(overlapping, "").removesuffix("/") != path:
         raise invalid("strips another path than the route's")
-    yield "strip-prefix", "true"
+    return {"strip_prefix": True, "keep_redirects": True}
 
 
-def _headers(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    headers, left_out = {}, []
-    for key, value in sorted(settings.items(), key=lambda item: item[0] not in _HEADER_SWITCHES):
-        group, _, header = key.partition(".")
-        if key.startswith(_ALWAYS_DONE):
-            continue
-        if group in _CUSTOM_HEADERS:
-            headers[_CUSTOM_HEADERS[group], header.title()] = value
-        elif key in _HEADER_SETTINGS:
-            headers["response-header", _HEADER_SETTINGS[key]] = value
-        elif key not in _HEADER_SWITCHES:
-            left_out.append(key)
-        elif value.lower() == "true":
-            header, _, value = _HEADER_SWITCHES[key].partition(":")
-            headers["response-header", header] = value
+def _headers(result: Translation, name: str, settings: Settings) -> RouteFields:
+    request, response = [], [text for key, text in _HEADER_SWITCHES.items() if settings.get(key, "").lower() in TRUE]
     if (seconds := settings.get("stsseconds", "0")) != "0":
         flags = {"stsincludesubdomains": "; includeSubDomains", "stspreload": "; preload"}
-        more = "".join(text for key, text in flags.items() if settings.get(key, "").lower() == "true")
-        headers["response-header", "Strict-Transport-Security"] = f"max-age={seconds}{more}"
-    if left_out:
-        notes.append(f"middleware {name} (headers) has no equivalent for {', '.join(left_out)}")
-    yield from ((option, f"{header}:{value}") for (option, header), value in headers.items())
+        more = "".join(text for key, text in flags.items() if settings.get(key, "").lower() in TRUE)
+        response.append(f"Strict-Transport-Security=max-age={seconds}{more}")
+    for key, value in settings.items():
+        group, _, header = key.partition(".")
+        if key.startswith(_ALWAYS_DONE) or key in _HEADER_SWITCHES:
+            continue
+        if group == "customrequestheaders":
+            request.append(f"{header.title()}={value}")
+        elif group == "customresponseheaders" or key in _HEADER_SETTINGS:
+            response.append(f"{_HEADER_SETTINGS.get(key, header.title())}={value}")
+        else:
+            result.notes.append(f"middleware {name} (headers) has no equivalent for {key}")
+    return {  # a response passes the middlewares in reverse
+        "request_headers": _last_of_each(*result.route.request_headers, *request),
+        "response_headers": _last_of_each(*response, *result.route.response_headers),
+    }
 
 
-def _redirect(route: RouteSpec, settings: Settings, name: str, notes: list[str]) -> Iterator[Option]:
-    """Yield the redirects that a pattern makes for the route, which are found by applying it to sample URLs."""
-    import re2  # Traefik's syntax, in linear time
-
-    options = re2.Options()
-    options.log_errors = False
-    pattern, origin = settings.get("regex", ""), f"https://{route.host}"
-    replacement = re.sub(r"\$\{?(\w+)\}?", r"\\g<\1>", settings.get("replacement", ""))
-
-    def target(path: str) -> str:
-        try:
-            url, count = re2.subn(pattern, replacement, origin + path, options=options)
-        except (re2.error, IndexError, ValueError):
-            raise invalid("has a pattern or a replacement that cannot be read") from None
-        if not count or url == origin + path:
-            return ""
-        return str(url.removeprefix(origin) if url.startswith(f"{origin}/") else url)
-
-    group = _ALTERNATIVES.search(plain := pattern.replace("\\", ""))
-    variants = [plain.replace(group[0], word) for word in group[1].split("|")] if group else [plain]
-    literal = (path for variant in variants for path in _LITERAL_PATH.findall(variant))
-    status, found = " 301" if settings.get("permanent", "").lower() == "true" else "", []
-    for path in dict.fromkeys(path for path in (route.path, *literal) if route.covers(path)):
-        base = path.removesuffix("/")
-        if below := target(base + _PROBE):
-            found.append(f"{base}/* {below.removesuffix(_PROBE)}{'/*' * below.endswith(_PROBE)}{status}")
-        elif exact := target(path):
-            found.append(f"{path} {exact}{status}")
-    if not found and re.match(r"\^?http://", pattern) is None:  # every route redirects to HTTPS
-        raise invalid("has no equivalent; see the options `redirect` and `redirect-from`")
-    yield from (("redirect", redirect) for redirect in found)
+def _last_of_each(*headers: str) -> tuple[str, ...]:
+    return tuple({entry.partition("=")[0].lower(): entry for entry in headers}.values())
 
 
-_OPTIONS: Final[Mapping[str, Callable[[RouteSpec, Settings, str, list[str]], Iterable[Option]]]] = {
-    "basicauth": _basic_auth,
-    "compress": lambda *_: [("compress", "true")],
-    "forwardauth": _forward_auth,
-    "headers": _headers,
-    "ipallowlist": _allow,
-    "ipwhitelist": _allow,
-    "ratelimit": _rate_limit,
-    "redirectregex": _redirect,
-    "redirectscheme": lambda *_: [],  # every route with TLS does that
-    "stripprefix": _strip_prefix,
+def _redirect_scheme(result: Translation, name: str, settings: Settings) -> RouteFields:
+    if (settings.get("scheme"), settings.get("port") or "443") != ("https", "443"):
+        raise invalid("redirects elsewhere than to HTTPS on port 443")
+    result.redirects_http = True
+    return {}
+
+
+def _redirect(result: Translation, name: str, settings: Settings) -> RouteFields:
+    """Return the redirect of a whole host. One for some paths would let other spellings pass, such as `//admin`."""
+    pattern, replacement, host = settings.get("regex", ""), settings.get("replacement", ""), result.route.host
+
+    def target(url: str) -> str:
+        if (match := re.match(pattern, url)) is None:
+            return url
+        groups = {str(number): text for number, text in enumerate((match[0], *match.groups("")))}
+        return re.sub(r"\$(\w+|\{\w+\})", lambda reference: groups.get(reference[1].strip("{}"), ""), replacement)
+
+    secure, plain = f"https://{host}/*", f"http://{host}/*"  # `*` stands for any path, here as in a route's redirect
+    is_whole = _WHOLE_HOST_PATTERN.fullmatch(pattern) and "$$" not in replacement
+    if is_whole and (target(secure) == secure or (result.scheme == "http" and target(plain) == plain)):
+        result.redirects_http |= target(plain) != plain
+        return {}
+    if not is_whole or result.route.path != "/":
+        raise invalid("may redirect only some paths; write those with the option `redirect`")
+    status, for_get = (308, 301) if settings.get("permanent", "").lower() in TRUE else (307, 302)
+    result.notes.append(f"the redirect always keeps the query, and a GET gets {status} too, instead of {for_get}")
+    return {"redirects": (RedirectSpec("/*", target(secure), status),)}
+
+
+_KINDS: Final[Mapping[str, tuple[Callable[[Translation, str, Settings], RouteFields], str]]] = {
+    "basicauth": (_basic_auth, "users|realm|removeheader"),
+    "compress": (lambda *_: {"compress": True}, ""),
+    "forwardauth": (_forward_auth, r"address|authresponseheaders\b|trustforward|maxresponse|addauth|preservelocation"),
+    "headers": (_headers, "(?!allowedhosts|sslforcehost)"),
+    "ipallowlist": (_allow, "sourcerange"),
+    "ipwhitelist": (_allow, "sourcerange"),
+    "ratelimit": (_rate_limit, "average|burst|period"),
+    "redirectregex": (_redirect, "regex|replacement|permanent"),
+    "redirectscheme": (_redirect_scheme, "scheme|port|permanent"),
+    "stripprefix": (_strip_prefix, "prefixes|forceslash"),
 }
+"""Each kind's translation, and a pattern for the start of its known settings. Anything else may restrict access."""

@@ -89,15 +89,21 @@ BALANCER = "traefik.http.services.web.loadbalancer"
     ("rule", "more", "ending"),
     [
         ("Host(`a.test`)", [PORT], '["a.test:8000"]}'),
-        ("Host(`a.test`, `b.test`)", [], '["a.test:PORT", "b.test:PORT"]}'),
-        ("Host(`a.test`) && PathPrefix(`/api/`) || Host(`b.test`)", [PORT], '["a.test/api:8000", "b.test:8000"]}'),
+        ("Host(`a.test`, `b.test`)", [PORT], '["a.test:8000", "b.test:8000"]}'),
+        ("Host(`a.test`)", [], "add the label traefik.http.services.NAME.loadbalancer.server.port"),
+        (
+            "Host(`a.test`) && PathPrefix(`/api`) || Host(`b.test`)",
+            [PORT],
+            '["a.test/api:8000", "b.test:8000"]}; '
+            "a path matches whole segments as spelled: /api and /api/*, but not /api.php",
+        ),
         ("Host(`a.test`)", [PORT, "traefik.http.routers.web.middlewares=auth"], "and may restrict access"),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=true"], '["a.test:8000,sticky"]}'),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie=false"], '["a.test:8000"]}'),
-        ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie.name=x"], "name and attributes cannot be set"),
+        ("Host(`a.test`)", [PORT, f"{BALANCER}.sticky.cookie.name=x"], "sticky.cookie.name has no equivalent"),
         ("Host(`a.test`)", [PORT, f"{BALANCER}.server.scheme=https"], '["a.test:8000,scheme=https"]}'),
-        ("Host(`a.test`) && ClientIP(`10.0.0.0/8`)", [PORT], None),
-        ("Host(`a.test`)", ["traefik.http.routers.web.service=api@internal"], None),
+        ("Host(`a.test`) && ClientIP(`10.0.0.0/8`)", [PORT], "no route can express the rule of router web"),
+        ("Host(`a.test`)", ["traefik.http.routers.web.service=api@internal"], "one port of these containers"),
         ("Host(`a.test`)", ["traefik.enable=false"], None),
     ],
 )
