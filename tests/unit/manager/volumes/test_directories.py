@@ -10,7 +10,7 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.backups import backup_issues
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.data_overrides import release_claims
-from swarmpy.manager.api.scale_checks import check_database_replicas
+from swarmpy.manager.api.database_replicas import check_database_replicas
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import required_copies
