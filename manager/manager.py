@@ -113,11 +113,11 @@ from swarmpy.manager.store.commit import RowChange
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.transfers.loop import TransferRunner
-from swarmpy.manager.transfers.node_calls import TunneledNodeCalls
-from swarmpy.manager.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
 from swarmpy.manager.user_port import GatewaySupervisor
+from swarmpy.manager.volumes.transfers.loop import TransferRunner
+from swarmpy.manager.volumes.transfers.node_calls import TunneledNodeCalls
+from swarmpy.manager.volumes.transfers.sources import MoveSource, Source, UploadedSource
 from swarmpy.model.cluster.seed import SEED_FILE
 from swarmpy.model.storage.volume_transfer import TransferKind
 from swarmpy.security.identity import ReloadingIdentity

@@ -111,7 +111,7 @@ from swarmpy.manager.stats.servicer import StatsServicer
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import MANAGERS, NODES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers.destinations import Destinations
+from swarmpy.manager.volumes.transfers.destinations import Destinations
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.model.workload.verdict import NodeVerdict

@@ -42,8 +42,10 @@ LAYERS: Final = {
     "swarmpy/model": (
         ("reports",),
         ("deploys",),
+        ("storage/changes",),
         ("validate",),
         ("allowlist",),
+        ("storage/services",),
         ("placement",),
         ("workload",),
         ("old_formats",),
@@ -56,14 +58,15 @@ LAYERS: Final = {
         ("autoscaler",),
         ("analysis", "stats"),
         (*CONTROL_PLANE, "leadership", "recovery"),
-        ("deploys",),
+        ("deploys", "volumes/checks"),
         ("backups",),
-        ("access", "images", "mesh", "orchestrator", "transfers", "upgrades"),
+        ("access", "images", "mesh", "orchestrator", "upgrades", "volumes/transfers"),
         ("ping", "reboots"),
         ("node_calls",),
         ("alerts",),
         ("certificates", "operations"),
-        ("ca", "membership", "policy", "volumes"),
+        ("volumes",),
+        ("ca", "membership", "policy"),
         ("raft", "store"),
     ),
     "worker": (
@@ -165,7 +168,7 @@ PURE: Final = (
     "manager/api/ready_events.py",
     "manager/api/route_limits.py",
     "manager/deploys/interruptions.py",
-    "manager/api/rename_checks.py",
+    "manager/volumes/checks/rename_checks.py",
     "manager/policy/comparison.py",
     "manager/stats/release_errors.py",
     "manager/policy/releases.py",
@@ -182,7 +185,7 @@ PURE: Final = (
     "manager/api/stack_restores.py",
     "manager/deploys/applying.py",
     "manager/deploys/backing_up.py",
-    "manager/deploys/data_users.py",
+    "manager/volumes/data_users.py",
     "manager/deploys/refusals.py",
     "manager/deploys/regressions.py",
     "manager/deploys/restoring.py",
@@ -209,10 +212,10 @@ PURE: Final = (
     "manager/volumes/transitions.py",
     "manager/volumes/users.py",
     "manager/scheduler/colocation.py",
-    "manager/transfers/claims.py",
-    "manager/transfers/destinations.py",
-    "manager/transfers/plan.py",
-    "manager/transfers/requests.py",
+    "manager/volumes/transfers/claims.py",
+    "manager/volumes/transfers/destinations.py",
+    "manager/volumes/transfers/plan.py",
+    "manager/volumes/transfers/requests.py",
     "manager/allocator/addresses.py",
     "manager/allocator/networks.py",
     "manager/allocator/endpoints.py",
@@ -282,7 +285,7 @@ PURE: Final = (
     "manager/raft/waiters.py",
     "manager/policy/autoscaling.py",
     "manager/policy/health.py",
-    "manager/policy/kept_files.py",
+    "manager/volumes/kept_files.py",
     "swarmpy/model/storage/written_files.py",
     "manager/policy/history.py",
     "manager/ping/results.py",
@@ -461,16 +464,22 @@ def test_manager_worker_and_shared_code_are_separate() -> None:
 
 @pytest.mark.parametrize("top", LAYERS)
 def test_packages_import_only_lower_layers(top: str) -> None:
+    """A subpackage may have a layer of its own, such as the rules for data that read the services which store data."""
     prefix = module_name(ROOT / top) + "."
     depth = {package: number for number, layer in enumerate(LAYERS[top]) for package in layer}
+
+    def package_of(module: str) -> str:
+        parts = module.removeprefix(prefix).split(".")
+        return subpackage if (subpackage := "/".join(parts[:2])) in depth else parts[0]
+
     upward = set()
     for path in LIBRARY:
         if not path.is_relative_to(ROOT / top):
             continue
-        package, *rest = path.relative_to(ROOT / top).with_suffix("").parts
-        if rest or package in depth:
+        package = package_of(module_name(path))
+        if path.parent != ROOT / top or package in depth:
             assert package in depth, f"add {top}/{package} to LAYERS"
-            imported = roots(name.removeprefix(prefix) for name in imports(path) if name.startswith(prefix))
+            imported = {package_of(name) for name in imports(path) if name.startswith(prefix)}
             others = (imported - {package}) & depth.keys()
             upward |= {f"{relative(path)} imports {other}" for other in others if depth[other] <= depth[package]}
     assert sorted(upward) == []
@@ -486,10 +495,10 @@ def test_a_deploy_needs_neither_the_cli_nor_a_terminal() -> None:
 
 def test_only_the_volumes_package_reads_and_writes_volume_claims() -> None:
     """Others may watch the table and authorize access to it. A recovery rewrites a snapshot, without a store."""
-    owners = ("manager/volumes/", "manager/store/", "manager/recovery/new_cluster.py")
+    owners = re.compile(r"manager/(volumes/\w+\.py|store/.*|recovery/new_cluster\.py)")
     access = re.compile(r"\b(?!changes_to)\w+\)?\(\s*(tables\.)?VOLUME_CLAIMS|(?<!class )\bVolumeClaim\(")
     users = (relative(path) for path in LIBRARY if access.search(path.read_text()))
-    assert [name for name in users if not name.startswith(owners)] == []
+    assert [name for name in users if not owners.fullmatch(name)] == []
 
 
 def module_name(path: Path) -> str:

@@ -18,12 +18,12 @@ from swarmpy.model.cluster.reboot import NodeReboot, RebootStep
 from swarmpy.model.cluster.upgrade import NodeUpgrade
 from swarmpy.model.deploys.history import HistoryEntry
 from swarmpy.model.networking.route_status import CertificateStatus
-from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import Availability, RestartCondition, TaskState, UpdateState, enum_name
+from swarmpy.model.storage.services.first_start import describe_half_initialized, half_initialized_fix
+from swarmpy.model.storage.services.shared_volumes import shared_files_hint
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.failures import MAX_FAILURE_TIMES, PATTERN_WINDOW_S
-from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix
 from swarmpy.model.workload.hook import hook_job_name
 from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.members import member_names

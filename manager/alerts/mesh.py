@@ -10,12 +10,12 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.findings import Owner, new_issue
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.programs import has_fault
-from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.policy.remedies import CANCEL_CONVERSION, CONVERT_TO_MESH, DECLINE_MESH
 from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, find_cluster
 from swarmpy.manager.volumes.data_moves import has_no_other_node
 from swarmpy.manager.volumes.groups import stays_with_volumes
+from swarmpy.manager.volumes.kept_files import stays_with_files
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Severity
 from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.host_programs import ProgramUse

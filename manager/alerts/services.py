@@ -30,9 +30,9 @@ from swarmpy.model.networking.route_status import CertificateState
 from swarmpy.model.old_formats import node_absence
 from swarmpy.model.reports.task_waits import TaskWait
 from swarmpy.model.states import TaskState, UpdateState
+from swarmpy.model.storage.services.first_start import half_initialized_tasks
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.failures import is_crash, recent_failures
-from swarmpy.model.workload.first_start import half_initialized_tasks
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest

@@ -8,7 +8,7 @@ from typing import Final
 from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.replica_data import split_data
-from swarmpy.model.placement.shared_volumes import SPREAD_EDIT
+from swarmpy.model.storage.services.shared_volumes import SPREAD_EDIT
 from swarmpy.model.workload.service import Service
 
 _MAX_NODES_SHOWN: Final = 8

@@ -13,9 +13,9 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.findings import Finding, Undecided, new_issue
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy import remedies
-from swarmpy.manager.policy.kept_files import acknowledged_for_node
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.kept_files import acknowledged_for_node
 from swarmpy.model.alerts.issues import Condition
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.reports.stats_report import StatsReport

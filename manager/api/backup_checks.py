@@ -6,11 +6,11 @@ from swarmpy.errors import not_found
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
-from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.model.deploys.protection import protection_warnings
+from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.changes.protection import protection_warnings
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data

@@ -16,7 +16,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import plan
+from swarmpy.manager.volumes.transfers import plan
 from swarmpy.manager.volumes.users import active_transfer, data_nodes
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.storage.backup import BackupPoint, RestoredBackup

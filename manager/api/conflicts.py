@@ -13,7 +13,6 @@ from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.api.acme_dns import dns_conflicts
 from swarmpy.manager.api.data_versions import has_same_data
 from swarmpy.manager.api.networks import check_overlap
-from swarmpy.manager.api.rename_checks import rename_conflicts
 from swarmpy.manager.api.rollout_checks import check_canary_endpoints
 from swarmpy.manager.api.route_options import option_conflicts
 from swarmpy.manager.api.routes import edge_port_conflicts, route_conflicts
@@ -23,13 +22,14 @@ from swarmpy.manager.api.service_checks import check_feature_levels, port_confli
 from swarmpy.manager.images.limits import check_image_exists
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView, cluster_level
+from swarmpy.manager.volumes.checks.rename_checks import rename_conflicts
 from swarmpy.model import features
 from swarmpy.model.access.users import Role
-from swarmpy.model.deploys.replaced_mounts import storage_by_target
 from swarmpy.model.placement.required_capabilities import needed_permissions
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
-from swarmpy.model.workload.project_files import changed_directories, check_file_changes
+from swarmpy.model.storage.changes.replaced_mounts import storage_by_target
+from swarmpy.model.storage.services.project_files import changed_directories, check_file_changes
 from swarmpy.model.workload.service import Service
 
 

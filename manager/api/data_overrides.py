@@ -19,8 +19,8 @@ from swarmpy.manager.volumes.groups import group_of_service, is_held_by_other, p
 from swarmpy.manager.volumes.location import data_left_behind
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.services.first_start import half_initialized_tasks
 from swarmpy.model.storage.unsaved_files import MAX_ACKNOWLEDGED, MAX_ACKNOWLEDGED_RESCUES
-from swarmpy.model.workload.first_start import half_initialized_tasks
 from swarmpy.model.workload.service import MemberOverride, Service
 from swarmpy.model.workload.task import Task
 

@@ -25,11 +25,11 @@ from swarmpy.model.access.users import Role
 from swarmpy.model.allowlist.changes import is_scaling
 from swarmpy.model.allowlist.exceptions import NeededException
 from swarmpy.model.deploys.deploy_limits import check_deploy_size
-from swarmpy.model.deploys.single_writers import with_one_writer
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
 from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.changes.single_writers import with_one_writer
 from swarmpy.model.validate import validate_config_spec, validate_network_spec, validate_secret_spec, validate_service
 from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import fill, from_proto

@@ -7,12 +7,12 @@ from typing import Final
 
 from swarmpy.errors import precondition
 from swarmpy.manager.backups.lost_data import is_lost
-from swarmpy.manager.deploys.data_users import DataUsers
 from swarmpy.manager.policy.history import kept_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers.claims import affected_claims
+from swarmpy.manager.volumes.data_users import DataUsers
+from swarmpy.manager.volumes.transfers.claims import affected_claims
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.storage.backup import RestoredBackup

@@ -20,19 +20,19 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model.access.users import Role
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.colocation import eligible_nodes
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.services.colocation import eligible_nodes
+from swarmpy.model.storage.services.shared_volumes import (
     LOCAL_PATHS_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
     gathering_mounts,
     listed_in,
 )
-from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
-from swarmpy.model.storage.mount_records import mounts_of
-from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.parsing.engine_paths import map_engine_path
 from swarmpy.parsing.mounts import written_directories
 

@@ -25,8 +25,8 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, STACK_DEPLOYS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import requests as transfer_requests
 from swarmpy.manager.upgrades import requests as upgrade_requests
+from swarmpy.manager.volumes.transfers import requests as transfer_requests
 from swarmpy.model.access.users import Role
 from swarmpy.model.cluster.node import with_spec
 from swarmpy.model.cluster.upgrade import UpgradeAction

@@ -25,8 +25,8 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.history import DeployChange, DeployRecord
-from swarmpy.model.deploys.renames import exclusive_mounts, has_same_command, has_same_image, may_be_second_copy
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.changes.renames import exclusive_mounts, has_same_command, has_same_image, may_be_second_copy
 
 
 def check_removed_services(view: StoreView, records: Sequence[DeployRecord], *, force: bool) -> dict[str, ServiceSpec]:

@@ -27,10 +27,10 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import requests
-from swarmpy.manager.transfers.claims import affected_claims, affected_users
-from swarmpy.manager.transfers.destinations import Destinations
 from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes.transfers import requests
+from swarmpy.manager.volumes.transfers.claims import affected_claims, affected_users
+from swarmpy.manager.volumes.transfers.destinations import Destinations
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.storage.backup import BackupPoint, RestoredBackup, saved_together

@@ -16,7 +16,6 @@ from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy, mark_undone
 from swarmpy.manager.api.preconditions import check_version
-from swarmpy.manager.api.project_files import check_lone_rollback
 from swarmpy.manager.api.removed_services import check_removed_services, reason_to_stay_removed, recreated_spec
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
@@ -41,6 +40,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.checks.project_files import check_lone_rollback
 from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.history import DeployChange, DeployRecord, HistoryEntry, StackRollbackStep, VersionOutcome

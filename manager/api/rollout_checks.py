@@ -8,11 +8,11 @@ from swarmpy.errors import precondition
 from swarmpy.manager.policy.port_moves import entry_points, port_aliases, task_ports
 from swarmpy.manager.policy.update_policy import rollback_target
 from swarmpy.model.networking.endpoints import TargetPort
-from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY
 from swarmpy.model.spec.service_spec import ServiceSpec, cluster_network_ids
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.services.shared_volumes import gathering_mounts
 from swarmpy.model.workload.service import Service
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from swarmpy.errors import precondition
-from swarmpy.manager.api.database_replicas import check_database_replicas
 from swarmpy.manager.store.tables import NODES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.checks.database_replicas import check_database_replicas
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.placement.shared_volumes import peak_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.services.shared_volumes import peak_tasks
 from swarmpy.model.workload.service import Service
 
 MAX_TASKS_PER_NODE: Final = 1000

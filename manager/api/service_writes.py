@@ -18,7 +18,6 @@ from swarmpy.manager.api.credentials import (
 )
 from swarmpy.manager.api.deploy_records import amend_deploy_record, forget_service, note_separate_change, record_deploy
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
-from swarmpy.manager.api.rename_checks import check_renames
 from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
     update_warnings,
@@ -46,6 +45,7 @@ from swarmpy.manager.policy.update_policy import rollback_target, with_cluster_d
 from swarmpy.manager.store.tables import SERVICE_HISTORY, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import cluster_level
+from swarmpy.manager.volumes.checks.rename_checks import check_renames
 from swarmpy.manager.volumes.image_volumes import keep_engine_data
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
@@ -53,16 +53,16 @@ from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_da
 from swarmpy.model import features
 from swarmpy.model.deploys.port_rules import rules_after_write
 from swarmpy.model.deploys.restrictions import keep_restrictions
-from swarmpy.model.deploys.single_writers import with_one_writer
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.old_formats import dropped_legacy_paths
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import UpdateState
+from swarmpy.model.storage.changes.single_writers import with_one_writer
 from swarmpy.model.storage.image_volumes import inherited_paths, with_image_volumes
+from swarmpy.model.storage.services.project_files import check_file_changes
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.helper_services import helped_name, is_helper
 from swarmpy.model.workload.hook import HookState, is_hook_job
-from swarmpy.model.workload.project_files import check_file_changes
 from swarmpy.model.workload.route_claims import released_specs
 from swarmpy.model.workload.service import (
     RegistryAuth,

@@ -20,7 +20,6 @@ from swarmpy.manager.api.deploy_records import amend_deploy_record, note_separat
 from swarmpy.manager.api.paging import ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import pin_payloads, unpin_payloads
 from swarmpy.manager.api.preconditions import check_version
-from swarmpy.manager.api.project_files import check_lone_rollback
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import (
@@ -47,6 +46,7 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.checks.project_files import check_lone_rollback
 from swarmpy.manager.volumes.transitions import give_up_missing_data
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.reports.task_counts import count_tasks

@@ -14,10 +14,10 @@ from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import requests
-from swarmpy.manager.transfers.claims import affected_users
-from swarmpy.manager.transfers.destinations import Destinations
-from swarmpy.manager.transfers.existing_copies import use_copy, use_directory
+from swarmpy.manager.volumes.transfers import requests
+from swarmpy.manager.volumes.transfers.claims import affected_users
+from swarmpy.manager.volumes.transfers.destinations import Destinations
+from swarmpy.manager.volumes.transfers.existing_copies import use_copy, use_directory
 from swarmpy.manager.volumes.users import (
     active_transfer,
     current_claims,

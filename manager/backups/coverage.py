@@ -13,7 +13,6 @@ from swarmpy.manager.policy import remedies
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
-from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import (
     MAX_UNNAMED_BYTES,
@@ -24,6 +23,7 @@ from swarmpy.model.storage.backup import (
 )
 from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, names_mount
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership
+from swarmpy.model.storage.changes.protection import backup_interval_s
 from swarmpy.model.storage.mount_records import MountRecord, Origin
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim

@@ -35,7 +35,6 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
 from swarmpy.model.access.users import LOCAL_USER
-from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule
@@ -43,6 +42,7 @@ from swarmpy.model.storage.backup import BackupPoint, BackupStatus, Omission
 from swarmpy.model.storage.backup_guard import BackupGuard, BackupHold
 from swarmpy.model.storage.backup_order import age_s
 from swarmpy.model.storage.backup_scope import excluded_patterns
+from swarmpy.model.storage.changes.protection import backup_interval_s
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.util.clock import Clock

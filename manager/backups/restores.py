@@ -14,16 +14,16 @@ from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import claims, requests
 from swarmpy.manager.volumes.companions import party
 from swarmpy.manager.volumes.location import claims_by, locate
+from swarmpy.manager.volumes.transfers import claims, requests
 from swarmpy.manager.volumes.transitions import hand_over
 from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import Availability
 from swarmpy.model.storage.backup import LostData, RestoredBackup
 from swarmpy.model.storage.backup_scope import overlaps
+from swarmpy.model.storage.services.shared_volumes import can_run_on
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
 
 

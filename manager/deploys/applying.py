@@ -37,11 +37,11 @@ from swarmpy.manager.orchestrator.symptoms import restarting_until
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase
-from swarmpy.model.deploys.renames import may_be_second_copy
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
+from swarmpy.model.storage.changes.renames import may_be_second_copy
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.route_claims import conflicting_services

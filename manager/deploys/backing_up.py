@@ -22,7 +22,6 @@ from swarmpy.errors import Code
 from swarmpy.manager.access.authentication import deploy_author
 from swarmpy.manager.backups import plan
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
-from swarmpy.manager.deploys.data_users import DataUsers, stack_services
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
 from swarmpy.manager.operations import holds
@@ -34,14 +33,15 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.manager.volumes.written_data import data_in_use, written_data
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.history import VersionOutcome
-from swarmpy.model.deploys.protection import keep_backups
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupWork, RestoredBackup
+from swarmpy.model.storage.changes.protection import keep_backups
 from swarmpy.model.storage.engines import find_engine
 from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
 from swarmpy.model.workload.service import Service

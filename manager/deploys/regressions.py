@@ -24,7 +24,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.compose.plan import DeployAction, DeployStep
-from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.deploys.results import unfinished_predecessors
 from swarmpy.manager.deploys.steps import DeployState, Probe, Step, undoing, with_run
 from swarmpy.manager.orchestrator.symptoms import restarting_until
@@ -34,6 +33,7 @@ from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.policy.route_tasks import serving_tasks
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_users import stack_services
 from swarmpy.model.deploys.deploy_run import (
     DeployEvent,
     DeployEventKind,
@@ -42,11 +42,11 @@ from swarmpy.model.deploys.deploy_run import (
     RegressionTest,
     WorkingEntryPoint,
 )
-from swarmpy.model.deploys.renames import has_same_command
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.networking.endpoints import WILDCARD_ADDRESS, SmokeTest, TargetPort
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import Runtime
+from swarmpy.model.storage.changes.renames import has_same_command
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.smoke_test import has_responded
 from swarmpy.model.workload.verdict import Baseline

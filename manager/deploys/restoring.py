@@ -27,7 +27,7 @@ from swarmpy.manager.policy.history import with_current_scale
 from swarmpy.manager.policy.restore_points import is_held
 from swarmpy.manager.store.tables import TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.transfers import requests
+from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy

@@ -24,7 +24,6 @@ from swarmpy.manager.policy.deployers import has_deployer
 from swarmpy.manager.policy.drill import is_drill
 from swarmpy.manager.policy.expected_ports import with_expected_ports
 from swarmpy.manager.policy.health import health_policy
-from swarmpy.manager.policy.kept_files import acknowledged_for_node, file_fate
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
 from swarmpy.manager.policy.probation import with_probation
 from swarmpy.manager.policy.served_ports import served_by_task
@@ -34,6 +33,7 @@ from swarmpy.manager.store.tables import NETWORKS, SERVICE_VERSIONS, SERVICES, T
 from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.image_volumes import gets_image_volumes
+from swarmpy.manager.volumes.kept_files import acknowledged_for_node, file_fate
 from swarmpy.manager.volumes.location import has_data_rules
 from swarmpy.model import features
 from swarmpy.model.deploys.port_rules import served_ports

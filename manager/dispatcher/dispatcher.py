@@ -28,7 +28,6 @@ from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
 from swarmpy.manager.policy.halt import current_mark, halted_error, is_halted
 from swarmpy.manager.policy.health import tasks_with_new_health_policy
-from swarmpy.manager.policy.kept_files import tasks_with_new_file_fate
 from swarmpy.manager.policy.probation import excused_tasks
 from swarmpy.manager.policy.proxy_protocol import affects_excluded_sources
 from swarmpy.manager.policy.routes import ROUTE_TABLES, meets_route_constraints, serves_routes
@@ -48,6 +47,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.store.watch import CompactedError, Watch, keep_watching
 from swarmpy.manager.volumes.image_volumes import tasks_to_resend
+from swarmpy.manager.volumes.kept_files import tasks_with_new_file_fate
 from swarmpy.manager.volumes.recorder import VolumeClaimRecorder
 from swarmpy.model.cluster.clones import is_refused
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec

@@ -31,8 +31,8 @@ from swarmpy.model.networking.endpoints import (
     TaskHostPorts,
 )
 from swarmpy.model.networking.network import PREDEFINED
-from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.states import EndpointMode, TaskState
+from swarmpy.model.storage.services.shared_volumes import gathering_mounts
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.hostnames import first_hostname, task_hostname
 from swarmpy.model.workload.network_rows import to_network_row

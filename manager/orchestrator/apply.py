@@ -13,7 +13,6 @@ from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.updater import with_note
 from swarmpy.manager.policy.autoscaling import carry_over_replicas
 from swarmpy.manager.policy.history import archive_version, inherited_source
-from swarmpy.manager.policy.kept_files import find_continued, keeps_container_files
 from swarmpy.manager.policy.network_requirements import awaits_allocation
 from swarmpy.manager.policy.restored_policy import automatic_rollback_spec
 from swarmpy.manager.policy.route_handovers import leave_restrictions
@@ -22,6 +21,7 @@ from swarmpy.manager.policy.update_policy import is_rollback, next_updated_at
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes.kept_files import find_continued, keeps_container_files
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.model.deploys.history import MAX_VERSIONS
 from swarmpy.model.deploys.port_rules import rules_after_rollback

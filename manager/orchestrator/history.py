@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Iterable, Sequence
 from typing import Final
 
-from swarmpy.manager.policy.kept_files import is_awaited
 from swarmpy.manager.policy.task_template import find_rollback_version
 from swarmpy.manager.policy.update_policy import IN_PROGRESS
 from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.kept_files import is_awaited
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.absence import awaits_confirmation

@@ -44,8 +44,12 @@ from swarmpy.model.networking.endpoints import TargetPort
 from swarmpy.model.placement.desired_slots import DesiredSlotState
 from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.states import RunState, TaskState, UpdateState
+from swarmpy.model.storage.services.first_start import (
+    describe_half_initialized,
+    half_initialized_fix,
+    half_initialized_tasks,
+)
 from swarmpy.model.workload.failures import all_runs
-from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
 from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.restart import (

@@ -8,10 +8,10 @@ from functools import cached_property
 from swarmpy.manager.orchestrator.data_facts import DataFacts
 from swarmpy.manager.orchestrator.history import tasks_in_slot
 from swarmpy.manager.orchestrator.version_facts import VersionFacts
-from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.store.tables import NODES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.groups import stays_with_volumes
+from swarmpy.manager.volumes.kept_files import stays_with_files
 from swarmpy.model.cluster.host_programs import ProgramFault, describe_faults
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.placement.desired_slots import is_shutting_down

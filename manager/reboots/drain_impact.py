@@ -6,7 +6,6 @@ from collections.abc import Sequence
 
 from msgspec.structs import replace
 
-from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.policy.swarm_images import can_hold, describe_last_copies
 from swarmpy.manager.reboots.plan import stays_with_its_data, tasks_by_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
@@ -14,11 +13,12 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.companions import has_capacity, party
 from swarmpy.manager.volumes.data_moves import bounded, has_no_other_node, node_warnings
 from swarmpy.manager.volumes.groups import placement_affinity
+from swarmpy.manager.volumes.kept_files import stays_with_files
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model.cluster.node import DrainImpact, Node
-from swarmpy.model.placement.colocation import available_nodes
 from swarmpy.model.states import Availability, RestartCondition, UpdateOrder
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.services.colocation import available_nodes
 from swarmpy.model.workload.members import has_members
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task

@@ -28,12 +28,12 @@ from swarmpy.manager.membership.group import responsive_members
 from swarmpy.manager.membership.restarts import HandOver, may_restart
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations, describe_blocker
-from swarmpy.manager.policy.kept_files import stays_with_files
 from swarmpy.manager.raft.types import RaftStatus
 from swarmpy.manager.store.tables import MANAGERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView, cluster_spec
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.groups import placement_affinity, stays_with_volumes
+from swarmpy.manager.volumes.kept_files import stays_with_files
 from swarmpy.manager.volumes.location import services_with_data
 from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, describe_faults, faults_for
 from swarmpy.model.cluster.node import Capability, Node, is_reachable, turn_key

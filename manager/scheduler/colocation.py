@@ -28,7 +28,13 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import VolumeGroup
 from swarmpy.model.placement.desired_slots import reports_shutdown
-from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, can_run_on, covers, listed_in, total_reservations
+from swarmpy.model.storage.services.shared_volumes import (
+    START_NODES_LABEL,
+    can_run_on,
+    covers,
+    listed_in,
+    total_reservations,
+)
 from swarmpy.model.workload.hook import is_hook_job
 from swarmpy.model.workload.task import Task
 from swarmpy.reasons import Reason

@@ -7,7 +7,6 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Final
 
-from swarmpy.manager.policy.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.policy.pending_reasons import PendingReason
 from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.scheduler.filters import NodeRequirements, check_ready, rejection_reason
@@ -17,14 +16,15 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
 from swarmpy.manager.volumes.groups import is_held_by_other
+from swarmpy.manager.volumes.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.manager.volumes.written_data import status_of
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, MAX_START_NODES, START_NODES_LABEL, listed_in
 from swarmpy.model.states import KeptFiles, TaskState
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, MAX_START_NODES, START_NODES_LABEL, listed_in
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.storage.written_files import MAX_FAILED_STARTS
 from swarmpy.model.workload.service import ServiceVersion

@@ -12,7 +12,6 @@ from typing import Final, NamedTuple, TypeVar
 import msgspec
 
 from swarmpy.manager.policy import drill
-from swarmpy.manager.policy.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.policy.pending_reasons import PendingReason, has_reason, has_same_causes, with_pending_reason
 from swarmpy.manager.policy.rebalance import RebalancePlan
@@ -59,6 +58,7 @@ from swarmpy.manager.store.watch import Watch, keep_watching
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity, affinity_of, has_affinity
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.hostnames import choose_hostname
+from swarmpy.manager.volumes.kept_files import stays_with_files, takes_restarts
 from swarmpy.manager.volumes.sent_directories import preferred_nodes
 from swarmpy.manager.volumes.users import held_by, holding_transfers
 from swarmpy.manager.yielding import Throttle, no_throttle

@@ -28,7 +28,6 @@ from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.networking.certificate import Certificate, DnsZone, IssuerKey
 from swarmpy.model.networking.network import Network
 from swarmpy.model.networking.route_handover import RouteHandover
-from swarmpy.model.placement.shared_volumes import shareable_volumes
 from swarmpy.model.spec.config import Config
 from swarmpy.model.spec.payloads import Payload
 from swarmpy.model.spec.secret import Secret
@@ -36,6 +35,7 @@ from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.storage.backup import BackupStatus
 from swarmpy.model.storage.backup_target import BackupTarget
+from swarmpy.model.storage.services.shared_volumes import shareable_volumes
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.attachment import ContainerAttachment

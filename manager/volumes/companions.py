@@ -25,9 +25,9 @@ from swarmpy.manager.volumes.location import Slot, claims_by
 from swarmpy.manager.volumes.users import VolumeUser, claimed_mount, current_claims, mounted_volumes
 from swarmpy.model.cluster.constraints import SERVICE, Constraint, parse
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import ModeKind, RestartCondition, VolumeAffinity
+from swarmpy.model.storage.services.shared_volumes import can_run_on
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 

@@ -16,14 +16,14 @@ from swarmpy.manager.volumes.location import claims_by, data_left_behind, is_orp
 from swarmpy.manager.volumes.replica_data import local_directories
 from swarmpy.manager.volumes.users import data_nodes
 from swarmpy.model.cluster.node import Node, is_reachable
-from swarmpy.model.deploys import renames
-from swarmpy.model.placement import colocation
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, SPREAD_EDIT, common_mounts, shareable_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, Placement, ServiceSpec, TaskSpec
 from swarmpy.model.states import ModeKind, TaskState, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.changes import renames
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.mounts import is_single_replica, is_system_path
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, SPREAD_EDIT, common_mounts, shareable_volumes
 from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import is_helper

@@ -50,7 +50,11 @@ from swarmpy.manager.volumes.replica_data import gathered_mounts, is_remote
 from swarmpy.manager.volumes.users import next_task
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch, is_shutting_down
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import TaskSpec
+from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.mounts import is_system_path
+from swarmpy.model.storage.services.shared_volumes import (
     GROUP_LABEL,
     are_kept_apart,
     are_nested,
@@ -61,10 +65,6 @@ from swarmpy.model.placement.shared_volumes import (
     stays_spread,
     writes_to,
 )
-from swarmpy.model.spec.service_spec import TaskSpec
-from swarmpy.model.states import VolumeAffinity
-from swarmpy.model.storage.mount_records import MountRecord, mounts_of
-from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume import OWNER_LABEL, owning_stack
 from swarmpy.model.storage.volume_claim import VolumeClaim, slot_key, source_label
 from swarmpy.model.storage.volume_copy import VolumeCopy

@@ -16,11 +16,11 @@ from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.model import features
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.placement.desired_slots import explain_placement_mismatch
-from swarmpy.model.placement.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.image_volumes import replica_source
 from swarmpy.model.storage.mount_records import MountRecord, Sharing, mounts_of
 from swarmpy.model.storage.mounts import normalize_source
+from swarmpy.model.storage.services.shared_volumes import START_NODES_LABEL, listed_in
 from swarmpy.model.storage.volume_claim import ANY_SLOT, OtherCopy, VolumeClaim, claim_id, slot_key
 from swarmpy.model.workload.hook import hook_job_name, owner_name
 from swarmpy.model.workload.placeholders import expand, placeholder_values

@@ -16,7 +16,11 @@ from collections.abc import Collection, Iterator
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by, is_node_data, newest_first
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.states import TaskState
+from swarmpy.model.storage.engines import is_database_path
+from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.services.shared_volumes import (
     LOCAL_PATHS_LABEL,
     common_mounts,
     gathering_mounts,
@@ -26,10 +30,6 @@ from swarmpy.model.placement.shared_volumes import (
     peak_tasks,
     shareable_volumes,
 )
-from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import TaskState
-from swarmpy.model.storage.engines import is_database_path
-from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.service import Service
 

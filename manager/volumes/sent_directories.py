@@ -40,11 +40,11 @@ from swarmpy.model.storage.sent_directories import (
     with_root,
     with_sent_volumes,
 )
+from swarmpy.model.storage.services.project_files import MountedFiles, mounted_files_of
 from swarmpy.model.storage.unsaved_files import MAX_PATH_LENGTH
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.storage.volume_copy import VolumeReport
 from swarmpy.model.workload.helper_services import is_helper
-from swarmpy.model.workload.project_files import MountedFiles, mounted_files_of
 from swarmpy.model.workload.service import Service, ServiceVersion, version_id
 from swarmpy.model.workload.task import Task
 from swarmpy.security.sealing import unseal

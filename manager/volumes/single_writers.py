@@ -19,13 +19,13 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch
 from swarmpy.manager.volumes.location import claims_by, newest_first
 from swarmpy.manager.volumes.replica_data import is_remote
-from swarmpy.model.deploys.single_writers import (
+from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.changes.single_writers import (
     has_remote_database,
     is_single_database,
     one_writer_note,
     with_one_writer,
 )
-from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import Service
 
 

@@ -23,8 +23,8 @@ from swarmpy.model.states import Runtime
 from swarmpy.model.workload.service import ServiceVersion
 from swarmpy.util.clock import SystemClock
 from swarmpy.worker.assignments import Assignment
-from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.unsaved_files import RunningTaskSearch, summarize
+from swarmpy.worker.volume.data_search import SearchRoot
 
 FILES_PER_DIRECTORY: Final = 100
 

@@ -22,7 +22,11 @@ from swarmpy.model.placement.desired_slots import desired_node_ids
 from swarmpy.model.placement.required_capabilities import blocking_faults
 from swarmpy.model.reports.task_waits import find_waits
 from swarmpy.model.states import RestartCondition, TaskState, UpdateState
-from swarmpy.model.workload.first_start import describe_half_initialized, half_initialized_fix, half_initialized_tasks
+from swarmpy.model.storage.services.first_start import (
+    describe_half_initialized,
+    half_initialized_fix,
+    half_initialized_tasks,
+)
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.retries import describe_given_up, is_retried
 from swarmpy.model.workload.rollout_progress import (

@@ -9,9 +9,9 @@ from swarmpy.compose.discovery import Backend, DiscoveringProxy
 from swarmpy.compose.traefik import route_list
 from swarmpy.compose.warning_format import join_words
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement import colocation
-from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import can_run_on, peak_tasks
 
 
 class DiscoveryProblem(NamedTuple):

@@ -14,11 +14,11 @@ import msgspec
 from swarmpy.compose.diff.equivalence import are_equivalent
 from swarmpy.compose.file_owners import keep_file_owners
 from swarmpy.compose.order import StackService, find_cycle, sort_by_dependencies
-from swarmpy.model.deploys.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.networking.endpoints import published_ports_conflict
 from swarmpy.model.spec.payloads import READ_ONLY_ARCHIVE
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import RestartCondition, UpdateOrder
+from swarmpy.model.storage.changes.renames import contested_mounts, has_same_image, is_taken_over, may_be_second_copy
 from swarmpy.model.workload.job import has_failed
 from swarmpy.model.workload.retries import has_given_up
 from swarmpy.model.workload.rollout_progress import awaited_action

@@ -8,16 +8,16 @@ from typing import TYPE_CHECKING
 from swarmpy.compose.discovery import discovering_proxies, is_marked_for_a_proxy, mounts_docker_socket, reads_services
 from swarmpy.compose.discovery_advice import discovery_problem
 from swarmpy.deploy.state import task_nodes
-from swarmpy.model.placement import colocation
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.states import NodeRole
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import (
     GROUP_LABEL,
     START_NODES_LABEL,
     can_run_on,
     listed_in,
     sharing_services,
 )
-from swarmpy.model.states import NodeRole
-from swarmpy.model.storage.mounts import is_single_replica
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

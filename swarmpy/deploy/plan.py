@@ -27,7 +27,7 @@ from swarmpy.deploy.review import review_final
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.deploy.table import table_rows
 from swarmpy.model.states import ModeKind, enum_name
-from swarmpy.model.workload.project_files import changed_directories
+from swarmpy.model.storage.services.project_files import changed_directories
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

@@ -16,7 +16,7 @@ The first row that applies to a path of the project decides:
 A shared path stays shared, whatever files it has here. Of a shared path or a volume, only tracked files are sent.
 
 `bind_mounts.py` handles the paths that get no volume. The managers refuse a new volume if the service has data
-elsewhere (`manager/api/hidden_data.py`).
+elsewhere (`manager/volumes/checks/hidden_data.py`).
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ from swarmpy.deploy.packing.project_volumes import (
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
 from swarmpy.model.deploys.adoption import Survey, SurveyQuery
-from swarmpy.model.placement.shared_volumes import are_nested
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Mount
 from swarmpy.model.storage.engines import DATABASE_SUFFIXES
 from swarmpy.model.storage.host_paths import PathLocations
 from swarmpy.model.storage.sent_directories import merged_volumes
+from swarmpy.model.storage.services.shared_volumes import are_nested
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 from swarmpy.model.workload.update_defaults import is_database
 

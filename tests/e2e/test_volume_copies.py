@@ -20,7 +20,7 @@ from swarmpy.api.v1 import transfers_pb2_grpc
 from swarmpy.api.v1.transfers_pb2_grpc import VolumeDataStub
 from swarmpy.client.rsync_pass import RsyncPass
 from swarmpy.errors import Code, SwarmError
-from swarmpy.manager.transfers.sources import MoveSource
+from swarmpy.manager.volumes.transfers.sources import MoveSource
 from swarmpy.model.storage.copy_check import CopyCheck
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.server import AuthAndErrorInterceptor, serving

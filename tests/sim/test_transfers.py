@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.store.tables import NODES, TASKS, VOLUME_TRANSFERS
-from swarmpy.manager.transfers.loop import START_TIMEOUT_S
+from swarmpy.manager.volumes.transfers.loop import START_TIMEOUT_S
 from swarmpy.model.spec.service_spec import Mount, Placement, RestartPolicy, ServiceMode
 from swarmpy.model.states import Availability, ModeKind, MountType, NodeState, RestartCondition, TaskState
 from swarmpy.model.states import VolumeAffinity as Affinity

@@ -20,8 +20,8 @@ from swarmpy.model.storage.unsaved_files import with_path
 from swarmpy.model.storage.volume import ANONYMOUS, LOCAL
 from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
 from swarmpy.worker.adoption import host
-from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
 from swarmpy.worker.machine.dockerd import container_name
+from swarmpy.worker.volume.data_search import SearchRoot, find_data
 
 if TYPE_CHECKING:
     from swarmpy.deploy.adopt_swarm.docker_engine import DockerEngine

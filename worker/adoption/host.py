@@ -17,7 +17,7 @@ from swarmpy.linux import proc
 from swarmpy.model.deploys.adoption import PathContents
 from swarmpy.model.storage.engines import THUMBNAIL_CACHE
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES
-from swarmpy.worker.executor.container.data_search import SearchRoot, find_data
+from swarmpy.worker.volume.data_search import SearchRoot, find_data
 
 VOLUME_DIRECTORIES: Final = (Path("/var/lib/docker/volumes"), Path("/var/lib/containers/storage/volumes"))
 """Where Docker and Podman keep their volumes by default. These directories are read if no dockerd is running."""

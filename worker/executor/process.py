@@ -26,7 +26,6 @@ from swarmpy.worker.executor.log_source import log_source
 from swarmpy.worker.executor.plan import ProcessLaunchParams, has_own_network, plan_process, target_ports
 from swarmpy.worker.executor.ports import PortPool
 from swarmpy.worker.executor.protocol import ExecutorListener, StartedProcess, TaskExitResult, signal_number
-from swarmpy.worker.executor.shared_storage import find_shared_mount
 from swarmpy.worker.executor.task_host_connection import TaskHost, TaskHostConnection, to_exit
 from swarmpy.worker.health.checks import HealthCheckConfig, HealthCheckKind, TaskHealthChecks, build_health_plan
 from swarmpy.worker.health.probe import ProbeResult, timeout_result
@@ -38,6 +37,7 @@ from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.network.attachment import Attachment
 from swarmpy.worker.secrets.files import FileReader, TaskSecretAndConfigFiles
 from swarmpy.worker.taskhost.client import ExecRequest, StartRequest, TaskExit
+from swarmpy.worker.volume.shared_storage import find_shared_mount
 
 MAX_CONCURRENT_PROBES: Final = 32
 PERMIT_EXPIRY_S: Final = 1.0

@@ -2,10 +2,10 @@
 
     step                                                      rules
     find the bind mounts' sources on the nodes                `host_paths.py`
-    look for renamed services                                 `renames.py`
+    look for renamed services                                 `volumes/checks/renames.py`
     check each object, and write it to an overlay             `dry_run.py`, `writes.py`
-    review and label the services that share data             `sharing.py`
-    describe the services that the overlay then has           `behavior.py`
+    review and label the services that share data             `volumes/checks/sharing.py`
+    describe the services that the overlay then has           `volumes/checks/behavior.py`
 
 The planner yields to the event loop after each object, and the store may change meanwhile. That is as exact as a plan
 can be, since the deploy comes later still. It checks each write again.
@@ -39,15 +39,15 @@ from swarmpy.manager.api.dry_run import (
     validate_spec,
 )
 from swarmpy.manager.api.host_paths import PathLocator, literal_paths, placement_labels
-from swarmpy.manager.api.plan.behavior import StackDescriber, adds_data
-from swarmpy.manager.api.plan.renames import find_renames
-from swarmpy.manager.api.plan.sharing import read_sharing
 from swarmpy.manager.api.plan.writes import TrialWrites
 from swarmpy.manager.api.route_limits import check_deploy_routes
-from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.deploys.results import find_service
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, Table
+from swarmpy.manager.volumes.checks.behavior import StackDescriber, adds_data
+from swarmpy.manager.volumes.checks.renames import find_renames
+from swarmpy.manager.volumes.checks.sharing import read_sharing
+from swarmpy.manager.volumes.data_users import stack_services
 from swarmpy.model.access.users import Role
 from swarmpy.model.deploys.deploy_limits import check_deploy_names, check_deploy_size
 from swarmpy.model.deploys.deploy_run import MAX_STAGED_BYTES, DesiredService, StackObject

@@ -36,7 +36,11 @@ class Bug:
 
 BUGS: Final = {
     "move-skips-final-copy": Bug(
-        "manager/transfers/sources.py", "await self._complete(transfer, volume)", "pass", ("move",), Check.LOST_WRITE
+        "manager/volumes/transfers/sources.py",
+        "await self._complete(transfer, volume)",
+        "pass",
+        ("move",),
+        Check.LOST_WRITE,
     ),
     "database-starts-first": Bug(
         "manager/orchestrator/outlook.py",

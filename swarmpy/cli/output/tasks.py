@@ -27,12 +27,12 @@ from swarmpy.docker_json.task import desired_state_name
 from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import invalid
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.shared_volumes import gathering_mounts
 from swarmpy.model.reports.task_waits import TaskWait, find_waits
 from swarmpy.model.spec.labels import has_labels, parse_label_filters
 from swarmpy.model.spec.service_spec import TaskSpec
 from swarmpy.model.states import TaskState, enum_name
 from swarmpy.model.storage.mounts import is_system_path
+from swarmpy.model.storage.services.shared_volumes import gathering_mounts
 from swarmpy.model.workload.members import describe_wait
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired
 from swarmpy.model.workload.service import Service, version_id

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from swarmpy.cli.flags.flag import Flag
 from swarmpy.cli.flags.values import FlagValues, usage_error
 from swarmpy.cli.service.scalar_flags import split_command
-from swarmpy.model.deploys.protection import backup_interval_s
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.changes.protection import backup_interval_s
 from swarmpy.model.workload.manual_scaling import check_manual_scaling
 from swarmpy.model.workload.service import Service
 from swarmpy.parsing import backup

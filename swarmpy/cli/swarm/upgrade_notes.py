@@ -20,13 +20,13 @@ from swarmpy.deploy.packing.project_volumes import looks_like_file
 from swarmpy.deploy.state import task_nodes
 from swarmpy.errors import SwarmError
 from swarmpy.model import features
-from swarmpy.model.placement.colocation import common_nodes
-from swarmpy.model.placement.shared_volumes import SharingServices, gathering_mounts, sharing_services, writes_to
 from swarmpy.model.states import UpdateOrder
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.host_paths import MAX_PATHS
 from swarmpy.model.storage.image_volumes import can_keep_volumes, unnamed_data_paths
 from swarmpy.model.storage.mount_records import Origin, has_disposable_data
+from swarmpy.model.storage.services.colocation import common_nodes
+from swarmpy.model.storage.services.shared_volumes import SharingServices, gathering_mounts, sharing_services, writes_to
 
 if TYPE_CHECKING:
     from swarmpy.client import Client

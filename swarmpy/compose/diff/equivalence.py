@@ -15,7 +15,6 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError
 from swarmpy.model.cluster.constraints import normalize_constraint
 from swarmpy.model.deploys.port_rules import ADOPTED_PORTS_LABEL
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.kernel import capability_name
 from swarmpy.model.spec.service_spec import (
     IMAGE_LABEL,
@@ -28,6 +27,7 @@ from swarmpy.model.spec.service_spec import (
     ServiceSpec,
 )
 from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.registry.reference import parse_reference
 
 _HINT_LABELS: Final = (

@@ -18,11 +18,11 @@ from swarmpy.deploy.packing.bind_mounts import BindMount, bind_mounts
 from swarmpy.deploy.packing.project_files import printable
 from swarmpy.deploy.packing.project_volumes import with_mounts
 from swarmpy.model.networking.network import PREDEFINED
-from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.services.shared_volumes import START_NODES_LABEL
 from swarmpy.model.validate.names import check_alias
 
 if TYPE_CHECKING:

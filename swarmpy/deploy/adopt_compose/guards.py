@@ -11,12 +11,12 @@ from swarmpy.compose.refusals import deploy_error, locate
 from swarmpy.deploy.packing.project_files import printable
 from swarmpy.errors import Problem, precondition
 from swarmpy.model.deploys.adoption import Adoption, DockerObject, Survey, SurveyQuery
-from swarmpy.model.placement.shared_volumes import can_run_on
 from swarmpy.model.states import Runtime
 from swarmpy.model.storage.engines import is_temporary
 from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.services.shared_volumes import can_run_on
 from swarmpy.parsing.engine_paths import map_engine_path
 
 if TYPE_CHECKING:

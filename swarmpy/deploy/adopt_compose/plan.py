@@ -19,12 +19,12 @@ from swarmpy.deploy.adopt_compose.guards import docker_names
 from swarmpy.deploy.packing.bind_mounts import BindMount, bind_mounts
 from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.model.deploys import adoption as model
-from swarmpy.model.placement.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.storage.engines import DATABASE_STOP_S, find_engine, is_temporary
 from swarmpy.model.storage.image_volumes import can_keep_volumes, engine_volumes, volume_name
 from swarmpy.model.storage.mount_records import Origin, describe_mount, has_disposable_data
 from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.services.shared_volumes import can_run_on, peak_tasks
 from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.registry.reference import is_same_reference
 

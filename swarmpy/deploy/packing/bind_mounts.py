@@ -26,13 +26,13 @@ from swarmpy.compose.key_paths import node_at
 from swarmpy.compose.order import StackService
 from swarmpy.compose.warning_format import join_words
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.colocation import eligible_nodes
 from swarmpy.model.spec.payloads import archive_digest, mounted_files
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.states import ModeKind, MountType, TaskState
 from swarmpy.model.storage.host_paths import PathLocations
 from swarmpy.model.storage.mount_records import Origin, mounts_of
 from swarmpy.model.storage.mounts import normalize_path
+from swarmpy.model.storage.services.colocation import eligible_nodes
 from swarmpy.model.validate.names import MAX_DATA_NAME
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task

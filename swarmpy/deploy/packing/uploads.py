@@ -25,11 +25,11 @@ from swarmpy.deploy.packing.project_volumes import (
     shown_path,
 )
 from swarmpy.errors import SwarmError, invalid
-from swarmpy.model.deploys.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL, READ_ONLY_ARCHIVE, WRITABLE_ARCHIVE
 from swarmpy.model.spec.secret import MAX_SECRET_BYTES, SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, Mount, ServiceSpec
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.changes.replaced_mounts import keeping_edit, storage_by_target
 from swarmpy.model.storage.engines import DATABASE_SUFFIXES
 from swarmpy.model.storage.sent_directories import ROOT_LABEL
 from swarmpy.util.archive.file_tree import MAX_BYTES, MAX_ENTRIES, content_bytes, pack_tree

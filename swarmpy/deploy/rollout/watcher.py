@@ -10,8 +10,8 @@ from swarmpy.deploy.rollout.failure import describe_serving, find_culprit, next_
 from swarmpy.deploy.rollout.notices import NoticeTracker
 from swarmpy.deploy.rollout.status import describe_progress, format_seconds, one_off_hint, unserved_ports_problem
 from swarmpy.errors import Code, SwarmError
-from swarmpy.model.placement.shared_volumes import shared_files_hint
 from swarmpy.model.states import TaskState
+from swarmpy.model.storage.services.shared_volumes import shared_files_hint
 from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.rollout_progress import is_update_open
 from swarmpy.util.aio.cancellation import race

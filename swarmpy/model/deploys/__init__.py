@@ -1,1 +1,1 @@
-"""Deploys of stacks, service history, and the rules for a change of a spec: renames, quotas and kept settings."""
+"""Deploys of stacks, service history, and the rules for a change of a spec: ports, quotas and kept settings."""

@@ -9,13 +9,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.deploys.protection import keep_at_most_one, keep_backups, protection_warnings
 from swarmpy.model.networking.endpoints import Transport, addresses_conflict
 from swarmpy.model.networking.port_sources import admits_more, is_public_binding
 from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.storage.changes.protection import keep_at_most_one, keep_backups, protection_warnings
 
 _MAX_NAMED: Final = 3
 

@@ -1,1 +1,1 @@
-"""The rules for where tasks may run: desired slots, required capabilities and services that run together."""
+"""The rules for where tasks may run: desired slots and required capabilities."""

@@ -10,10 +10,10 @@ from swarmpy.model.alerts.receivers import Alert
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.cluster.reboot import RebootStep
 from swarmpy.model.cluster.upgrade import Upgrade
-from swarmpy.model.placement.shared_volumes import peak_tasks
 from swarmpy.model.reports.event import NodeEvent
 from swarmpy.model.states import TaskState, UpdateState, enum_name
 from swarmpy.model.storage.backup import BackupStatus, BackupWork
+from swarmpy.model.storage.services.shared_volumes import peak_tasks
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.rollout_progress import describe_rollout, rollout_stage
 from swarmpy.model.workload.rollout_status import RolloutStage

@@ -50,7 +50,7 @@ class SentDirectory(Model, frozen=True):
         is_undone: that change has been rolled back.
         is_outdated: the volume is meant to have other files, so a task that starts does not merge these.
 
-    The last four need feature level 14. `swarmpy.model.workload.project_files` explains the last three.
+    The last four need feature level 14. `swarmpy.model.storage.services.project_files` explains the last three.
     """
 
     target: str

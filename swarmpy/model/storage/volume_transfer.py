@@ -1,4 +1,4 @@
-"""Volume transfers, which give volumes new data on one node. `manager/transfers/plan.py` explains the steps."""
+"""Volume transfers, which give volumes new data on one node. `manager/volumes/transfers/plan.py` explains the steps."""
 
 from __future__ import annotations
 

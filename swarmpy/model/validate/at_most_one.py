@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarmpy.errors import Problem
-from swarmpy.model.placement.shared_volumes import peak_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ConcurrencyPolicy, UpdateOrder, enum_name
+from swarmpy.model.storage.services.shared_volumes import peak_tasks
 
 
 def check_at_most_one(spec: ServiceSpec) -> Iterator[Problem]:

@@ -25,11 +25,11 @@ from swarmpy.manager.reboots import plan as reboot_plan
 from swarmpy.manager.reboots.plan import NodeRebootPlanner
 from swarmpy.manager.scheduler import loop as scheduler_loop
 from swarmpy.manager.store.tables import BACKUPS
-from swarmpy.manager.transfers import plan as transfer_plan
-from swarmpy.manager.transfers import requests as transfer_requests
-from swarmpy.manager.transfers.sources import MoveSource
 from swarmpy.manager.volumes import groups, recorder, transitions
 from swarmpy.manager.volumes.affinity import VolumeNodeAffinity
+from swarmpy.manager.volumes.transfers import plan as transfer_plan
+from swarmpy.manager.volumes.transfers import requests as transfer_requests
+from swarmpy.manager.volumes.transfers.sources import MoveSource
 from swarmpy.model.cluster.state_history import StateHistory
 from swarmpy.model.reports.operation import OperationKind
 from swarmpy.model.spec.service_spec import ServiceMode

@@ -58,10 +58,10 @@ from swarmpy.manager.store.snapshot import Snapshot, SnapshotReader
 from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICES, TASKS, UPGRADES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.manager.transfers.destinations import Destinations
-from swarmpy.manager.transfers.loop import TransferRunner
-from swarmpy.manager.transfers.sources import MoveSource, UploadedSource
 from swarmpy.manager.upgrades.loop import UpgradeRunner
+from swarmpy.manager.volumes.transfers.destinations import Destinations
+from swarmpy.manager.volumes.transfers.loop import TransferRunner
+from swarmpy.manager.volumes.transfers.sources import MoveSource, UploadedSource
 from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, RootCA

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     ContainerSpec,
@@ -20,6 +19,7 @@ from swarmpy.model.spec.service_spec import (
     TaskSpec,
 )
 from swarmpy.model.states import Availability, MountType
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.actor import Actor, operation
 from tests.sim.production.cluster import MANAGER

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import CLUSTERS, TASKS
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement import colocation
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import Mount, ServiceMode, ServiceSpec
 from swarmpy.model.states import Defaults, MountType, UpdateOrder
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production import model as shop
 from tests.sim.production.actor import operation

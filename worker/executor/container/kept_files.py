@@ -7,7 +7,7 @@
 If starts keep failing or one hangs, the files that may be the cause are set aside: all of them if none is data, and
 otherwise `/tmp`. Nothing is set aside once a task has written to `/tmp` after its start, as a broker does.
 
-`manager/policy/kept_files.py` has the leader's part, and `unsaved_files.py` rescues the files that no task takes.
+`manager/volumes/kept_files.py` has the leader's part, and `unsaved_files.py` rescues the files that no task takes.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ from swarmpy.util.trees import is_empty_directory, remove_contents
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
 from swarmpy.worker.containerd.types import Mount
-from swarmpy.worker.executor.container.data_search import SearchRoot, search_entries
 from swarmpy.worker.executor.container.files import ContainerFiles, FileHistory
 from swarmpy.worker.executor.container.protocols import ImageProvider
 from swarmpy.worker.executor.container.tree_copy import copy_into
 from swarmpy.worker.executor.directories import TaskDirectories
+from swarmpy.worker.volume.data_search import SearchRoot, search_entries
 from swarmpy.worker.volume.store import VolumeStore, anonymous_name
 from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 

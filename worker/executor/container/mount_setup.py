@@ -26,7 +26,6 @@ from swarmpy.worker.executor.container.mounts import VolumeMount, bind_and_tmpfs
 from swarmpy.worker.executor.container.rootfs import RootfsAccess
 from swarmpy.worker.executor.container.volume_populator import VolumePopulator
 from swarmpy.worker.executor.directories import disk_error
-from swarmpy.worker.executor.shared_storage import find_shared_mount
 from swarmpy.worker.image.types import Image
 from swarmpy.worker.machine.node import NodeInfoForTasks
 from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
@@ -38,6 +37,7 @@ from swarmpy.worker.volume.inventory import find_local
 from swarmpy.worker.volume.mounts import VolumeMounts
 from swarmpy.worker.volume.plugins.mounts import PluginVolumeUse
 from swarmpy.worker.volume.project_volumes import prepare_directory
+from swarmpy.worker.volume.shared_storage import find_shared_mount
 from swarmpy.worker.volume.users import written_paths, written_volumes
 
 SOURCE_TIMEOUT_S: Final = 30.0

@@ -22,8 +22,8 @@ from swarmpy.model.base import Model
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from swarmpy.util.files import sync_file_system, write_atomic
 from swarmpy.util.trees import walk, walk_status
-from swarmpy.worker.executor.container.data_search import DataFile, with_journals
 from swarmpy.worker.executor.container.tree_copy import link_tree
+from swarmpy.worker.volume.data_search import DataFile, with_journals
 from swarmpy.worker.volume.store import VolumeStore
 
 MAX_PER_REPLICA: Final = 5

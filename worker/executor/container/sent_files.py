@@ -36,7 +36,6 @@ from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_tree_operation
 from swarmpy.worker.containerd.task_list import ListProcesses
 from swarmpy.worker.containerd.types import ProcessStatus
-from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.mount_points import create_mount_points
 from swarmpy.worker.executor.container.unsaved_files import UnsavedFileTracker
@@ -45,6 +44,7 @@ from swarmpy.worker.oci.inputs import BindMountSpec, TmpfsMountSpec
 from swarmpy.worker.secrets.files import TaskSecretAndConfigFiles
 from swarmpy.worker.secrets.trees import WritableTree
 from swarmpy.worker.volume.catalog import VolumeCatalog
+from swarmpy.worker.volume.data_search import SearchRoot
 from swarmpy.worker.volume.sent.manifest import Access, Archive
 from swarmpy.worker.volume.sent.tree import Tree
 from swarmpy.worker.volume.sent.volume import REPLACED_DIR, SentVolume

@@ -40,7 +40,6 @@ from swarmpy.util.trees import raise_error, walk_status
 from swarmpy.worker.assignments import Assignment
 from swarmpy.worker.concurrency.activities import attempt
 from swarmpy.worker.concurrency.fairness import run_disk_write, run_tree_operation
-from swarmpy.worker.executor.container.data_search import DataFile, SearchRoot, find_data, search_entries, with_journals
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import FullDiskRelief
 from swarmpy.worker.executor.container.kept_files import ContainerFileManager, remove_written
@@ -55,6 +54,7 @@ from swarmpy.worker.executor.container.rescued_volumes import (
 )
 from swarmpy.worker.executor.directories import TaskDirectories
 from swarmpy.worker.volume.catalog import VolumeCatalog
+from swarmpy.worker.volume.data_search import DataFile, SearchRoot, find_data, search_entries, with_journals
 from swarmpy.worker.volume.store import Volume
 from swarmpy.worker.volume.user_files import RemovalReason, remove_user_files
 

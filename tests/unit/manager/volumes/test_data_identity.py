@@ -15,10 +15,10 @@ from swarmpy.manager.api.data_overrides import release_claims
 from swarmpy.manager.dispatcher.endpoints import service_endpoint
 from swarmpy.manager.store.tables import BACKUPS, CLUSTERS, NODES, SERVICE_VERSIONS, SERVICES, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.manager.transfers.existing_copies import use_copy
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.reports import left_behind_copy
+from swarmpy.manager.volumes.transfers.existing_copies import use_copy
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.states import Availability, Defaults, NodeState, TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import BackupPoint, BackupStatus

@@ -10,8 +10,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.manager.alerts.backups import backup_issues
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.api.data_overrides import release_claims
-from swarmpy.manager.api.database_replicas import check_database_replicas
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
+from swarmpy.manager.volumes.checks.database_replicas import check_database_replicas
 from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import required_copies
 from swarmpy.manager.volumes.location import data_left_behind
@@ -19,9 +19,9 @@ from swarmpy.manager.volumes.replica_data import split_data
 from swarmpy.manager.volumes.users import only_copies
 from swarmpy.model import features
 from swarmpy.model.cluster.host_programs import DISK, ProgramFault, ProgramUse
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.storage.unsaved_files import UnsavedFiles
 from tests.support.cluster import TaskBehavior
 from tests.support.store import put

@@ -10,13 +10,13 @@ from swarmpy.manager.api.data_overrides import acknowledge_data
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.volumes.data_moves import spec_warnings
 from swarmpy.model.networking.endpoints import PublishMode
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import EndpointSpec, Mount, PortSpec
+from swarmpy.model.states import Defaults, MountType, NodeState, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.services.shared_volumes import (
     LOCAL_PATHS_LABEL,
     START_NODES_LABEL,
     gathering_mounts,
 )
-from swarmpy.model.spec.service_spec import EndpointSpec, Mount, PortSpec
-from swarmpy.model.states import Defaults, MountType, NodeState, UpdateOrder, VolumeAffinity
 from tests.support.volume_swarm import NFS, PER_SLOT, database, start_on_c, three_nodes
 from tests.unit.manager.volumes.test_directories import LOCAL, REMOTE, abandon, member, reporting_swarm
 from tests.unit.manager.volumes.test_volume_groups import AWAY, BACK, where

@@ -16,10 +16,10 @@ from swarmpy.manager.volumes.data_moves import node_warnings, spec_warnings
 from swarmpy.manager.volumes.groups import group_of_service
 from swarmpy.manager.volumes.replica_data import gathering_notes
 from swarmpy.model import features
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceMode
 from swarmpy.model.states import Availability, Defaults, ModeKind, MountType, NodeState, UpdateOrder, VolumeAffinity
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from tests.support.cluster import TaskBehavior

@@ -10,9 +10,9 @@ from swarmpy.cli.swarm.adopt import _keep_docker_defaults
 from swarmpy.compose.diff.diff import replaces_tasks
 from swarmpy.deploy.packing.bind_mounts import decide_project_path
 from swarmpy.manager.store.view import get_cluster
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.states import Defaults, RestartCondition
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.users import access_api

@@ -13,10 +13,10 @@ from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from swarmpy.model.storage.unsaved_files import UnsavedFiles, with_path
 from swarmpy.worker.executor.container import rescued_volumes
-from swarmpy.worker.executor.container.data_search import SearchRoot
 from swarmpy.worker.executor.container.rescued_volumes import MAX_EXTRA_BYTES, Rescue, choose_expired
 from swarmpy.worker.executor.container.unsaved_files import summarize
 from swarmpy.worker.machine.transient_errors import read_record
+from swarmpy.worker.volume.data_search import SearchRoot
 from swarmpy.worker.volume.store import anonymous_name
 from tests.support.container_tasks import task
 from tests.support.executor_harness import ExecutorHarness

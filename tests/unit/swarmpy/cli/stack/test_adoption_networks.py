@@ -14,7 +14,7 @@ from swarmpy.deploy.request import MigrationOptions
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.adoption import Adoption, ComposeProject, DockerNetwork, NetworkMember, OldContainer
-from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
+from swarmpy.model.storage.services.shared_volumes import START_NODES_LABEL
 from tests.support.projects import write_files
 from tests.unit.swarmpy.cli.stack.test_adoption import container, services
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import shop  # noqa: F401  # a fixture

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.model.cluster.node import Capability
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 
 DEPLOY = "swarmpy stack deploy -d --resolve-image never -c - s"
 SOCKET = 'volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"]'

@@ -7,8 +7,8 @@ from swarmpy.manager.store.tables import CLUSTERS, SERVICES, TASKS
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
 from swarmpy.model.cluster.node import Capability
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.states import Defaults, TaskState
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, START_NODES_LABEL
 from swarmpy.model.workload.task import Task
 from tests.support.store import put
 from tests.unit.swarmpy.cli.stack import test_bind_mounts

@@ -11,8 +11,8 @@ from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.model import features
 from swarmpy.model.cluster.node import ManagerStatus
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL
 from swarmpy.model.spec.payloads import archives
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL
 from tests.support.builders import commit_all
 from tests.support.projects import write_files
 from tests.support.store import put

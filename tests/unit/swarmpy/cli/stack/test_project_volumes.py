@@ -11,9 +11,9 @@ from swarmpy.manager.store.tables import ADOPTIONS, CLUSTERS, NODES, SERVICES, V
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.adoption import AdoptedPath, Adoption, NodeSurvey, ProjectSummary
-from swarmpy.model.placement.shared_volumes import START_NODES_LABEL
 from swarmpy.model.states import Availability, Defaults, NodeState
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.services.shared_volumes import START_NODES_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from tests.support.builders import commit_all
 from tests.support.projects import write_files

@@ -6,8 +6,8 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError
-from swarmpy.manager.api.rename_checks import SAME_DEPLOY_S
 from swarmpy.manager.store.tables import CLUSTERS, NODES, SERVICES, TASKS, VOLUME_CLAIMS, VOLUME_TRANSFERS
+from swarmpy.manager.volumes.checks.rename_checks import SAME_DEPLOY_S
 from swarmpy.model.cluster.node import Node, NodeDescription
 from swarmpy.model.states import Defaults, NodeState, TaskState
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id

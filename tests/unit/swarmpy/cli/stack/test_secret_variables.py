@@ -14,11 +14,11 @@ from swarmpy.manager.api.payloads import SecretAndConfigDataProvider
 from swarmpy.manager.policy.quotes import read_secret
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.model.cluster.node import Capability
-from swarmpy.model.deploys.renames import twin_volume
 from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.spec.secret_variables import MAX_ENTRY_BYTES, secret_variables, variable_reference
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount
 from swarmpy.model.states import MountType
+from swarmpy.model.storage.changes.renames import twin_volume
 from tests.support.deployers import service_spec
 from tests.support.projects import write_files
 from tests.support.users import access_api

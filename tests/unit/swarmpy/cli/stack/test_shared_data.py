@@ -5,9 +5,9 @@ from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS, VOLUME_CLAIMS
 from swarmpy.manager.volumes.image_volumes import record_image_volumes
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.model.states import UpdateOrder
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, LOCAL_PATHS_LABEL, START_NODES_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
 from swarmpy.model.workload.service import version_id
 from tests.support.api import expect_error

@@ -6,11 +6,11 @@ import pytest
 from msgspec.structs import replace
 
 from swarmpy.compose.removals import find_removals
-from swarmpy.model.deploys.renames import contested_mounts
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import ContainerSpec, Mount, Placement, ServiceMode, ServiceSpec, TaskSpec
 from swarmpy.model.states import MountType, VolumeAffinity
 from swarmpy.model.storage.backup import Omission
+from swarmpy.model.storage.changes.renames import contested_mounts
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mount_records import Exemption, Locality, Origin, Sharing, mounts_of
 from swarmpy.model.workload.second_tries import gets_second_tries

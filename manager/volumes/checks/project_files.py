@@ -6,7 +6,7 @@ from swarmpy.errors import precondition
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.sent_directories import other_files
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.workload.project_files import changed_directories
+from swarmpy.model.storage.services.project_files import changed_directories
 from swarmpy.model.workload.service import Service
 
 

@@ -14,18 +14,18 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import NODES, SERVICES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers.claims import affected_claims, affected_users, strays
 from swarmpy.manager.volumes.affinity import affinity_of
 from swarmpy.manager.volumes.companions import party, tasks_on
 from swarmpy.manager.volumes.data_moves import placement_obstacle
 from swarmpy.manager.volumes.groups import VolumeGroup, volume_group
 from swarmpy.manager.volumes.location import claims_by, is_orphaned
+from swarmpy.manager.volumes.transfers.claims import affected_claims, affected_users, strays
 from swarmpy.manager.volumes.users import VolumeUser, claims_on, data_nodes, mounted_volumes
 from swarmpy.model.cluster.node import Node, is_reachable
-from swarmpy.model.placement.shared_volumes import covers
 from swarmpy.model.spec.service_spec import Resources
 from swarmpy.model.states import Availability, RestartCondition, enum_name
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.services.shared_volumes import covers
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 
 _MAX_ROWS: Final = MAX_CHANGES - 10

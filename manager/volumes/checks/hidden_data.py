@@ -1,7 +1,7 @@
 """The guard against a spec that puts empty storage or sent files where a service has its data.
 
-`swarmpy/model/deploys/replaced_mounts.py` compares the specs, and the claims say which storage has data. Rollbacks do
-not pass through this guard.
+`swarmpy/model/storage/changes/replaced_mounts.py` compares the specs, and the claims say which storage has data.
+Rollbacks do not pass through this guard.
 """
 
 from __future__ import annotations
@@ -20,9 +20,9 @@ from swarmpy.manager.store.tables import TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
 from swarmpy.manager.volumes.location import claims_by, newest_first
-from swarmpy.model.deploys.replaced_mounts import Storage, keeping_edit, replaced_mounts, storage_by_target
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.storage.changes.replaced_mounts import Storage, keeping_edit, replaced_mounts, storage_by_target
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
 from swarmpy.model.storage.mount_records import Origin, describe_mount, has_disposable_data

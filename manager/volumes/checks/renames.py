@@ -1,6 +1,6 @@
 """Checks for a deploy that renames a service, so that a new service replaces a deployed one. Pure.
 
-These need the whole stack file. `manager/api/rename_checks.py` has the problems that a single spec reveals.
+These need the whole stack file. `manager/volumes/checks/rename_checks.py` has the problems that a single spec reveals.
 """
 
 from __future__ import annotations
@@ -9,11 +9,11 @@ from collections.abc import Collection, Iterator, Sequence
 from itertools import product
 from typing import Final
 
-from swarmpy.model.deploys import renames
-from swarmpy.model.deploys.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.deploys.stack_plan import Finding, PlanRequest, Severity
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
+from swarmpy.model.storage.changes import renames
+from swarmpy.model.storage.changes.replaced_mounts import keeping_edit, replaced_mounts
 from swarmpy.model.storage.image_volumes import with_image_volumes
 from swarmpy.model.storage.mount_records import describe_mount
 from swarmpy.model.storage.volume_claim import source_label

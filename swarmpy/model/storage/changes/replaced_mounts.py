@@ -14,11 +14,11 @@ from pathlib import PurePosixPath
 
 from msgspec.structs import replace
 
-from swarmpy.model.deploys.renames import is_per_service
 from swarmpy.model.old_formats import legacy_volumes
 from swarmpy.model.spec.payloads import archives, writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.storage.changes.renames import is_per_service
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import image_volume_name
 from swarmpy.model.storage.mount_records import (

@@ -29,10 +29,10 @@ from swarmpy.manager.policy.restore_points import holding_deploys, is_held
 from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import claims
-from swarmpy.manager.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
+from swarmpy.manager.volumes.transfers import claims
+from swarmpy.manager.volumes.transfers.requests import missing_sources, obstacle
 from swarmpy.manager.volumes.users import VolumeUser, is_away, volume_users
 from swarmpy.model.cluster.host_programs import describe_faults
 from swarmpy.model.placement.required_capabilities import blocking_faults

@@ -2,7 +2,7 @@
 
 import pytest
 
-from swarmpy.manager.deploys.data_users import DataUsers
+from swarmpy.manager.volumes.data_users import DataUsers
 from swarmpy.model.spec.service_spec import ContainerSpec, NetworkAttachment, ServiceSpec, TaskSpec
 from swarmpy.model.storage.engines import DATABASE_LABEL
 from swarmpy.model.storage.restore_point import SavedService

@@ -16,10 +16,10 @@ from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
-from swarmpy.manager.transfers import plan
-from swarmpy.manager.transfers.claims import affected_users, left_copies
-from swarmpy.manager.transfers.requests import missing_sources
-from swarmpy.manager.transfers.sources import NodeCalls, Source
+from swarmpy.manager.volumes.transfers import plan
+from swarmpy.manager.volumes.transfers.claims import affected_users, left_copies
+from swarmpy.manager.volumes.transfers.requests import missing_sources
+from swarmpy.manager.volumes.transfers.sources import NodeCalls, Source
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer

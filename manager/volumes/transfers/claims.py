@@ -15,7 +15,7 @@ from swarmpy.manager.volumes.groups import group_of_service
 from swarmpy.manager.volumes.location import Slot
 from swarmpy.manager.volumes.users import VolumeUser, claims_on, current_claims, volume_users
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.placement.shared_volumes import can_run_on, shareable_volumes
+from swarmpy.model.storage.services.shared_volumes import can_run_on, shareable_volumes
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.storage.volume_copy import VolumeCopy
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer

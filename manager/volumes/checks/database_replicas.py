@@ -6,7 +6,6 @@ from swarmpy.errors import precondition
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.replica_data import gathered_mounts
-from swarmpy.model.placement.shared_volumes import peak_tasks, separate_data_edit
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import ModeKind
 from swarmpy.model.storage.engines import server_engine
@@ -19,6 +18,7 @@ from swarmpy.model.storage.mount_records import (
     mounts_of,
 )
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_single_replica
+from swarmpy.model.storage.services.shared_volumes import peak_tasks, separate_data_edit
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import is_database

@@ -9,9 +9,9 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers import requests
-from swarmpy.manager.transfers.claims import affected_users
 from swarmpy.manager.volumes.companions import is_met, needed_services, party
+from swarmpy.manager.volumes.transfers import requests
+from swarmpy.manager.volumes.transfers.claims import affected_users
 from swarmpy.manager.volumes.users import VolumeUser
 from swarmpy.model.cluster.constraints import parse
 from swarmpy.model.cluster.node import Node

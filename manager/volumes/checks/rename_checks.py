@@ -12,14 +12,16 @@ from typing import Final
 
 from swarmpy.errors import Problem, precondition
 from swarmpy.manager.access.caller import current_caller
-from swarmpy.manager.api.hidden_data import hidden_data_problems
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.checks.hidden_data import hidden_data_problems
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.access.users import Role
-from swarmpy.model.deploys import renames
-from swarmpy.model.placement import colocation
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.storage.changes import renames
+from swarmpy.model.storage.mount_records import database_mounts, mounts_of
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import (
     LOCAL_PATHS_LABEL,
     can_run_on,
     listed_in,
@@ -27,8 +29,6 @@ from swarmpy.model.placement.shared_volumes import (
     split_volume_problem,
     split_volumes,
 )
-from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.storage.mount_records import database_mounts, mounts_of
 from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import is_database

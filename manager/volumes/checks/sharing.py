@@ -19,8 +19,10 @@ from swarmpy.manager.volumes.data_moves import replica_data
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.deploys.stack_plan import Finding, Severity
-from swarmpy.model.placement import colocation
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import NO_RESOURCES, ServiceSpec
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.services import colocation
+from swarmpy.model.storage.services.shared_volumes import (
     GROUP_LABEL,
     MAX_START_NODES,
     START_NODES_LABEL,
@@ -37,8 +39,6 @@ from swarmpy.model.placement.shared_volumes import (
     total_reservations,
     writes_to,
 )
-from swarmpy.model.spec.service_spec import NO_RESOURCES, ServiceSpec
-from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim, source_label
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from swarmpy.worker.executor.shared_storage import describe_shared_mount, find_shared_mount
+from swarmpy.worker.volume.shared_storage import describe_shared_mount, find_shared_mount
 
 MOUNTS = {
     "/": "ext4",

@@ -11,18 +11,18 @@ from typing import Final, NamedTuple
 
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.visibility import FilteredView, may_see
-from swarmpy.manager.deploys.data_users import stack_services
 from swarmpy.manager.store.tables import NODES, SERVICES, T, Table
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.data_users import stack_services
 from swarmpy.manager.volumes.groups import group_of_service
 from swarmpy.model.deploys.stack_plan import ServiceBehavior
-from swarmpy.model.placement.shared_volumes import GROUP_LABEL, can_run_on, shareable_volumes, writes_to
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, UpdateOrder, VolumeAffinity
 from swarmpy.model.storage.image_volumes import can_keep_volumes, unnamed_data_paths
 from swarmpy.model.storage.mount_records import Locality, MountRecord, Origin, Sharing, mounts_of
 from swarmpy.model.storage.mounts import is_system_path
+from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, can_run_on, shareable_volumes, writes_to
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.absence import JOB_WAIT_S
 from swarmpy.model.workload.service import Service

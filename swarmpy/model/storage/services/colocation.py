@@ -8,7 +8,10 @@ from typing import NamedTuple
 from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.networking.endpoints import PublishMode, addresses_conflict
-from swarmpy.model.placement.shared_volumes import (
+from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
+from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.mounts import is_single_replica
+from swarmpy.model.storage.services.shared_volumes import (
     LOCAL_PATHS_LABEL,
     SPREAD_EDIT,
     are_kept_apart,
@@ -23,9 +26,6 @@ from swarmpy.model.placement.shared_volumes import (
     total_reservations,
     writes_to,
 )
-from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
-from swarmpy.model.storage.mount_records import mounts_of
-from swarmpy.model.storage.mounts import is_single_replica
 from swarmpy.model.storage.volume_claim import source_label
 
 

@@ -5,7 +5,6 @@ A stack file has no way to say "this was called db". To a deploy, a rename is a 
 
 from __future__ import annotations
 
-from swarmpy.model.placement.shared_volumes import peak_tasks
 from swarmpy.model.spec.secret_variables import secret_variables
 from swarmpy.model.spec.service_spec import Mount, ServiceSpec
 from swarmpy.model.spec.swarm_image import is_swarm_image
@@ -18,6 +17,7 @@ from swarmpy.model.storage.mount_records import (
     has_disposable_data,
     mounts_of,
 )
+from swarmpy.model.storage.services.shared_volumes import peak_tasks
 
 
 def exclusive_mounts(spec: ServiceSpec) -> list[MountRecord]:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from swarmpy.errors import not_found, precondition
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.transfers.requests import node_name
+from swarmpy.manager.volumes.transfers.requests import node_name
 from swarmpy.manager.volumes.transitions import hand_over, replace_directory
 from swarmpy.manager.volumes.users import active_transfer, current_claims, data_nodes, is_away, volume_users
 from swarmpy.model.cluster.node import Node

@@ -1,0 +1,1 @@
+"""The checks and descriptions of what a write or a stack's plan would do to data."""

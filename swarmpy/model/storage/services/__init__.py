@@ -1,0 +1,1 @@
+"""The rules for data that read stored services and tasks. Pure."""
