@@ -33,9 +33,10 @@ class ProbeResult:
     `exit_code` follows Docker: a command's own code, 0 or 1 for other probes, and -1 for a timeout. `ports` is set only
     if the task turned out to listen on other host ports than it was given. `refused` has the TCP ports that certainly
     have no listener, and `listeners` has the task's listening sockets if the check had `explain` set. `is_unanswered`
-    means that an HTTP request timed out, or that its connection was refused or closed before any response.
-    `is_nodes_fault` means that the node, rather than the task, kept the check from running. `location` is the target of
-    a redirect, if the check asked for it. `missing_program` is a program that the check needs and the task lacks.
+    means that an HTTP request timed out, or that its connection was refused or closed before any response;
+    `is_closed` marks the last case. `is_nodes_fault` means that the node, rather than the task, kept the check from
+    running. `location` is the target of a redirect, if the check asked for it. `missing_program` is a program that the
+    check needs and the task lacks.
     """
 
     passed: bool
@@ -47,6 +48,7 @@ class ProbeResult:
     listeners: tuple[Listener, ...] = ()
     http_status: int = 0
     is_unanswered: bool = False
+    is_closed: bool = False
     is_nodes_fault: bool = False
     location: str = ""
     missing_program: str = ""

@@ -94,9 +94,11 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     if isinstance(error, OSError) and not outcome.is_connected:
         return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
     if error is not None:
-        return ProbeResult(False, f"{request}: {error}", is_unanswered=isinstance(error, OSError))
+        is_reset = isinstance(error, OSError)
+        return ProbeResult(False, f"{request}: {error}", is_unanswered=is_reset, is_closed=is_reset)
     if not outcome.line:
-        return ProbeResult(False, f"{request}: the connection was closed without a response", is_unanswered=True)
+        output = f"{request}: the connection was closed without a response"
+        return ProbeResult(False, output, is_unanswered=True, is_closed=True)
     shown = outcome.line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()
     return ProbeResult(False, f"{request}: the response is not HTTP: {shown!r}")
 

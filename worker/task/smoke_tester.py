@@ -47,7 +47,10 @@ class SmokeTester:
             status = smoke_test.status_of(result)
             self._operations.publish(tracked, save=False, http_status=status, previous_http_status=previous)
             only_warns = (tracked.assignment.smoke_test or test).only_warns
-            outcome = compare_statuses(previous, status, has_check=has_check, is_routed=bool(test.scheme))
+            # Only a route's port is known to speak HTTP. Even there, a server may close the connection on purpose, as
+            # nginx does for `return 444`, and some gRPC and WebSocket servers do for a plain request.
+            must_respond = bool(test.scheme) and not result.is_closed
+            outcome = compare_statuses(previous, status, has_check=has_check, must_respond=must_respond)
             if not previous and status == NO_RESPONSE and request.timeout_s < FIRST_RESPONSE_TIMEOUT_S:
                 request, outcome = replace(request, timeout_s=FIRST_RESPONSE_TIMEOUT_S), SmokeTestResult.FAIL
             if only_warns or outcome is not SmokeTestResult.FAIL:

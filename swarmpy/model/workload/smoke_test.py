@@ -25,12 +25,12 @@ class SmokeTestResult(enum.Enum):
     FAIL = enum.auto()
 
 
-def compare_statuses(previous: int, status: int, *, has_check: bool, is_routed: bool = False) -> SmokeTestResult:
+def compare_statuses(previous: int, status: int, *, has_check: bool, must_respond: bool = False) -> SmokeTestResult:
     """Return whether a new version's status is worse than the previous one, which is 0 for a first version.
 
     Args:
         has_check: whether the task passes a health or readiness check.
-        is_routed: whether the request is that of a route. Any other port is only presumed to speak HTTP.
+        must_respond: whether a first version without a check fails if it does not respond.
     """
     if not status or status in _WORKING:
         return SmokeTestResult.PASS
@@ -39,7 +39,7 @@ def compare_statuses(previous: int, status: int, *, has_check: bool, is_routed: 
     had_responded = has_responded(previous)
     if status == NO_RESPONSE:
         if not previous:
-            return SmokeTestResult.FAIL if is_routed and not has_check else SmokeTestResult.WARN
+            return SmokeTestResult.FAIL if must_respond and not has_check else SmokeTestResult.WARN
         return SmokeTestResult.FAIL if had_responded else SmokeTestResult.PASS
     # A 4xx is a regression only if the previous version worked, since many APIs return 404 at their root. A new 400 is
     # always suspicious, because frameworks use it to reject a host name.

@@ -66,7 +66,7 @@ async def test_http_passes_from_200_to_399(answer: bytes, passed: bool, output: 
     async with server(answer) as port:
         result = await probe_http(http(port), "127.0.0.1")
     assert (result.passed, result.output) == (passed, output)
-    assert result.is_unanswered == (not answer)
+    assert result.is_unanswered == result.is_closed == (not answer)
 
 
 async def test_response_without_a_newline_fails() -> None:
@@ -79,6 +79,7 @@ async def test_http_waits_no_longer_than_its_timeout() -> None:
     async with server(None) as port:
         result = await probe_http(http(port, timeout_s=0.05), "127.0.0.1")
     assert (result.passed, result.output) == (False, "no response to GET /x within 0.05 s")
+    assert result.is_unanswered and not result.is_closed
 
 
 async def test_tcp_requires_every_port_to_listen() -> None:

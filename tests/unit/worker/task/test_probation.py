@@ -23,6 +23,7 @@ TCP_CHECK = replace(PORTS, inferred=False)
 COMPARISON = SmokeTest(80, reference_address="192.0.2.1", reference_port=20000)
 REFUSED = ProbeResult(False, "nothing listens", refused=frozenset({HTTP}))
 TIMEOUT = ProbeResult(False, "no response", is_unanswered=True)
+CLOSED = ProbeResult(False, "closed without a response", is_unanswered=True, is_closed=True)
 NOT_HTTP = ProbeResult(False, "not HTTP")
 
 
@@ -144,6 +145,15 @@ async def test_a_first_version_that_never_responds_fails_only_on_a_route(monkeyp
         respond(harness, monkeypatch, None, TIMEOUT)
         await start(harness, plan=plan, smoke_test=SmokeTest(80, scheme=scheme, is_http=True))
         await harness.clock.advance(100.0)
+        assert (harness.status().ready, harness.status().http_status) == (is_ready, -1)
+
+
+@pytest.mark.parametrize(("previous", "is_ready"), [(0, True), (-1, True), (200, False)])
+async def test_a_server_may_close_the_connection_unless_it_responded_before(monkeypatch, previous, is_ready):
+    async with runner_harness() as harness:
+        respond(harness, monkeypatch, None, CLOSED)
+        await start(harness, smoke_test=SmokeTest(80, scheme="https", is_http=True, previous_status=previous))
+        await harness.clock.advance(5.0)
         assert (harness.status().ready, harness.status().http_status) == (is_ready, -1)
 
 
