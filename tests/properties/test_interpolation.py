@@ -69,11 +69,18 @@ def test_only_variables_that_matter_are_reported_missing(name: str, other: str) 
     assert missing == [name, other]
 
 
-@pytest.mark.parametrize("text", ["$", "a $ b", "${", "${}", "${A", "${A:-x", "$1", "${A!}", "${A:x}", "${A:-${B}"])
-def test_malformed_texts(text: str) -> None:
+@pytest.mark.parametrize(
+    ("text", "problem"),
+    [
+        *((text, 'a "$" without a name') for text in ("$", "a $ b", "${", "${}", "$1")),
+        *((text, '"${A" must be followed by') for text in ("${A", "${A!}", "${A:x}")),
+        *((text, 'a "${" without its "}"') for text in ("${A:-x", "${A:-${B}")),
+    ],
+)
+def test_malformed_texts(text: str, problem: str) -> None:
     with pytest.raises(SwarmError) as caught:
         interpolate(text, {"A": "1"})
-    assert text in caught.value.message
+    assert problem in caught.value.message
 
 
 def test_excessive_nesting_is_rejected() -> None:

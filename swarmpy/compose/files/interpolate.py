@@ -75,6 +75,7 @@ def interpolate(
 
     Raises:
         SwarmError: INVALID_ARGUMENT for a malformed `$`, a missing required (`?`) variable or an exceeded limit.
+            The message does not quote `text`, which may be a password.
     """
     interpolator = _Interpolator(text, variables, fallbacks or {}, budget or YamlExpansionBudget())
     result, end = interpolator.expand(0, missing, depth=0)
@@ -111,7 +112,7 @@ class _Interpolator:
                 part, position = match[0], match.end()
             parts.append(part)
         if depth:
-            raise invalid(f'"{text}" has a "${{" without its "}}"')
+            raise invalid('the value has a "${" without its "}"')
         return "".join((*parts, text[position:])), len(text)
 
     def _variable(self, position: int, missing: MissingVariableCallback, depth: int) -> tuple[str, int]:
@@ -122,9 +123,9 @@ class _Interpolator:
         braced = text.startswith("${", position)
         match = _NAME.match(text, position + (2 if braced else 1))
         if match is None and text.startswith("${$", position):
-            raise invalid(f'"{text}" builds a variable name from another variable: use the name directly')
+            raise invalid('"${$" builds a variable name from another variable: use the name directly')
         if match is None:
-            raise invalid(f'"{text}" has a "$" without a name: use "$$" for a dollar sign')
+            raise invalid('the value has a "$" without a name: use "$$" for a dollar sign')
         name, position = match.group(), match.end()
         value = self._variables.get(name)
         if value is None and not (braced and text.startswith((":-", ":+", "-", "+"), position)):
@@ -137,9 +138,9 @@ class _Interpolator:
         operator = next((op for op in _OPERATORS if text.startswith(op, position)), "")
         if (other := {".": "dot", " ": "space"}.get(text[position : position + 1])) is not None:
             fix = "if it is a template for another program, deploy the rendered file"
-            raise invalid(f'"{text}": a variable name cannot contain a {other}; {fix}')
+            raise invalid(f'"${{{name}{text[position]}": a variable name cannot contain a {other}; {fix}')
         if not operator:
-            raise invalid(f'"{text}": "${{{name}" must be followed by one of }} :- - :? ? :+ +')
+            raise invalid(f'"${{{name}" must be followed by one of }} :- - :? ? :+ +')
         # Do not warn about unset variables in an unused default.
         used = _uses_word(operator, value)
         word, end = self.expand(position + len(operator), missing if used else ignore_missing, depth=depth + 1)

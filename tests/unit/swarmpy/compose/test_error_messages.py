@@ -223,12 +223,18 @@ def test_errors_from_all_phases_are_reported_together() -> None:
 @pytest.mark.parametrize(
     ("written", "sentence"),
     [
-        ("${A", '"${A": "${A" must be followed by one of } :- - :? ? :+ +'),
-        ("${${A}_FILE}", '"${${A}_FILE}" builds a variable name from another variable: use the name directly'),
+        ("${A", '"${A" must be followed by one of } :- - :? ? :+ +'),
+        ("${${A}_FILE}", '"${$" builds a variable name from another variable: use the name directly'),
     ],
 )
 def test_env_file_with_an_invalid_name_is_not_read(written: str, sentence: str) -> None:
     assert said(f"{WEB}env_file:\n      - {written}\n") == [f"stdin:5: services.web.env_file[0]: {sentence}"]
+
+
+@pytest.mark.parametrize("rest", ["${a!", "${a.b}", "${a:-", "${}", "${${a}}"])
+def test_a_malformed_variable_does_not_reveal_the_password_around_it(rest: str) -> None:
+    (error,) = said(f"{WEB}environment: {{PASSWORD: 'hunter22{rest}'}}\n")
+    assert "environment.PASSWORD" in error and "hunter22" not in error
 
 
 def test_stray_dollar_sign_is_kept() -> None:

@@ -67,7 +67,7 @@ def test_values_interpolate_earlier_lines_unless_the_environment_overrides(tmp_p
         ("=1", "env:1: expected NAME=value"),
         ("A='1\n2'\nB='c", "env:3: expected NAME=value"),
         ('A="b" c', "env:1: expected NAME=value"),
-        ("A=1\nB=$", 'env:2: B: "$" has a "$" without a name'),
+        ("A=1\nB=$", 'env:2: B: the value has a "$" without a name'),
         ("A=${NOPE?say it}", "env:1: A: the variable NOPE is not set: say it"),
     ],
 )
@@ -133,7 +133,7 @@ def test_the_long_form_of_env_file(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("line", "value", "said"),
     [
-        ("A=$2y$10$abc", "$2y$10$abc", 'A is used verbatim: "$2y$10$abc" has a "$" without a name'),
+        ("A=$2y$10$abc", "$2y$10$abc", 'A is used verbatim: the value has a "$" without a name'),
         ('A="b" c', '"b" c', "A is used verbatim: its quotes do not enclose the whole value"),
         ("A=${B:?say it}", "${B:?say it}", "A is used verbatim: the variable B is not set: say it"),
         ("A=pass$word", "pass", "A: the variable word is not set: defaulting to an empty string; put single quotes"),
