@@ -69,7 +69,7 @@ from swarmpy.worker.machine.resources import MachineInfo, detect_machine, read_d
 from swarmpy.worker.machine.source_addresses import host_addresses
 from swarmpy.worker.manager_connection import ManagerConnection
 from swarmpy.worker.network.esp.support import encryption_unsupported_reason
-from swarmpy.worker.network.link.names import COMMON_PREFIX
+from swarmpy.worker.network.link.names import is_node_device
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 from swarmpy.worker.network.mesh.controller import MeshController
 from swarmpy.worker.reserve.guard import keep_reserve
@@ -258,7 +258,7 @@ class TaskRuntime:
     def routed_subnets(self) -> tuple[str, ...]:
         """Return the subnets (CIDR) that this node currently has routes to, plus those of its local networks."""
         own = () if self.local_networks is None else self.local_networks.subnets()
-        return (*routes.routed_subnets(COMMON_PREFIX), *map(str, own))
+        return (*routes.routed_subnets(is_node_device), *map(str, own))
 
     async def run(self) -> None:
         """Run tasks until cancelled. The tasks keep running after the worker exits."""

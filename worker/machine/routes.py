@@ -8,7 +8,7 @@ from __future__ import annotations
 import socket
 import struct
 import sys
-from collections.abc import AsyncGenerator, Iterable
+from collections.abc import AsyncGenerator, Callable, Iterable
 from ipaddress import IPv4Address, IPv4Network, IPv6Address
 from pathlib import Path
 from typing import Final
@@ -33,23 +33,23 @@ It is so high that any other route to that range takes precedence.
 """
 
 
-def routed_subnets(own_link_prefix: str, table: Path = TABLE) -> tuple[str, ...]:
+def routed_subnets(is_own_link: Callable[[str], bool], table: Path = TABLE) -> tuple[str, ...]:
     """Return the subnets (CIDR) that the machine has routes to, excluding the default route.
 
     Args:
-        own_link_prefix: the name prefix of this node's task interfaces, whose routes are ignored.
+        is_own_link: recognizes the names of the nodes' own interfaces, whose routes are ignored.
     """
     with table.open(encoding="ascii", errors="replace") as file:
-        return parse(file.read(_READ_CHARACTERS), own_link_prefix)
+        return parse(file.read(_READ_CHARACTERS), is_own_link)
 
 
-def parse(text: str, own_link_prefix: str) -> tuple[str, ...]:
+def parse(text: str, is_own_link: Callable[[str], bool]) -> tuple[str, ...]:
     """Parse the subnets in `/proc/net/route`. Host routes are skipped, since they come and go with containers."""
     rows = [line.split() for line in text.splitlines()[1:]]
     found = {
         IPv4Network(f"{_address(row[1])}/{_address(row[7])}")
         for row in rows
-        if len(row) > 7 and not row[0].startswith(own_link_prefix) and row[6] != str(MESH_GUARD_METRIC)
+        if len(row) > 7 and not is_own_link(row[0]) and row[6] != str(MESH_GUARD_METRIC)
     }
     subnets = _merge_siblings(network for network in found if 0 < network.prefixlen < 32)
     return tuple(map(str, sorted(subnets, key=lambda network: (network.prefixlen, network))[:MAX_SUBNETS]))

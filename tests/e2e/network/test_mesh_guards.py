@@ -80,7 +80,7 @@ def test_mesh_traffic_does_not_take_the_default_route_without_device_and_rules(l
     lab.guard()
     lab.host.run("nft", "flush", "ruleset")
     assert send_error(lab.host, PEER) == errno.EHOSTUNREACH
-    assert routes.parse(lab.host.run("cat", "/proc/net/route"), names.COMMON_PREFIX) == ("10.9.0.0/24",)
+    assert routes.parse(lab.host.run("cat", "/proc/net/route"), names.is_node_device) == ("10.9.0.0/24",)
 
 
 def test_mesh_addresses_leave_only_through_the_device(lab: MeshLab) -> None:

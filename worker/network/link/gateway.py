@@ -272,14 +272,15 @@ class EgressLinkManager:
     def _conflicting_networks(self) -> list[IPv4Network]:
         return conflicting_networks(self.host_routes(), self._avoid, self._pools)
 
-    def host_routes(self, prefix: str = "") -> HostRoutes:
+    def host_routes(self, *, of_any_node: bool = False) -> HostRoutes:
         """Return the networks that the host routes through links other than ours.
 
         Args:
-            prefix: the name prefix of the links to ignore; empty for this node's.
+            of_any_node: also ignore the links of the other nodes on this machine.
         """
         rows = [messages.read_link(row) for row in self._rtnl.dump(messages.dump(messages.GET_LINK))]
-        ours = {row.index for row in rows if row.name.startswith(prefix or self._prefix)}
+        ours = {row.index for row in rows if row.name.startswith(self._prefix)}
+        ours |= {row.index for row in rows if of_any_node and names.is_node_device(row.name)}
         others = [route for route in self._routes() if route.destination != _DEFAULT and route.index not in ours]
         return HostRoutes(
             tuple(route.destination for route in others if route.near),

@@ -44,7 +44,7 @@ _LINK_SETTINGS: Final = {
 
 def is_available() -> bool:
     """Return whether IPv6 is enabled on any of the host's own interfaces, even on an interface that is not up yet."""
-    own = (name for name in _interfaces() if name not in ("lo", "default") and not name.startswith(names.COMMON_PREFIX))
+    own = (name for name in _interfaces() if name not in ("lo", "default") and not names.is_node_device(name))
     return any(_read(name, "disable_ipv6") == _OFF for name in own)
 
 

@@ -104,7 +104,7 @@ class NetworkLinkManager:
 
     def connected_networks(self) -> frozenset[IPv4Network]:
         """Return the host's directly connected networks, excluding the task subnets of all nodes on it."""
-        return frozenset(self._egress.host_routes(names.COMMON_PREFIX).near)
+        return frozenset(self._egress.host_routes(of_any_node=True).near)
 
     def join_gateway(
         self,

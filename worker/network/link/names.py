@@ -49,11 +49,14 @@ def own_devices(key: str) -> tuple[str, ...]:
     return "lo\0", prefix(key), f"{mesh(key)}\0"
 
 
+def is_node_device(name: str) -> bool:
+    """Return whether an interface of the host belongs to any of the nodes that run on it."""
+    return _NODE_DEVICE.fullmatch(name) is not None
+
+
 def is_lookalike(name: str, key: str) -> bool:
     """Return whether an interface has `COMMON_PREFIX` but belongs to no node, such as `spine0`."""
-    return name.startswith(COMMON_PREFIX) and not (
-        f"{name}\0".startswith(own_devices(key)) or _NODE_DEVICE.fullmatch(name)
-    )
+    return name.startswith(COMMON_PREFIX) and not (f"{name}\0".startswith(own_devices(key)) or is_node_device(name))
 
 
 def host_end(key: str, task_id: str) -> str:

@@ -17,7 +17,7 @@ from swarmpy.model.networking.mesh import OPT_OUT, MeshDriver
 from swarmpy.model.validate.mesh import with_initial_mesh_range
 from swarmpy.worker.machine import routes
 from swarmpy.worker.machine.host import NodeEnvironment
-from swarmpy.worker.network.link.names import COMMON_PREFIX
+from swarmpy.worker.network.link.names import is_node_device
 from swarmpy.worker.network.link.support import networking_unsupported_reason
 
 TUN_DEVICE: Final = Path("/dev/net/tun")
@@ -71,7 +71,7 @@ def with_checked_mesh(spec: ClusterSpec, node_env: NodeEnvironment) -> ClusterSp
         return spec
     if problem := mesh_unsupported_reason(node_env.public_addr) or port_problem(spec.mesh.port):
         raise precondition(problem + OPT_OUT)
-    return with_initial_mesh_range(spec, (*routes.routed_subnets(COMMON_PREFIX), node_env.addr, node_env.public_addr))
+    return with_initial_mesh_range(spec, (*routes.routed_subnets(is_node_device), node_env.addr, node_env.public_addr))
 
 
 def port_problem(port: int) -> str:

@@ -17,7 +17,7 @@ from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer
 from swarmpy.util.clock import Clock
 from swarmpy.worker.machine import routes
-from swarmpy.worker.network.link.names import COMMON_PREFIX
+from swarmpy.worker.network.link.names import is_node_device
 from swarmpy.worker.network.mesh import endpoint_choice, wg
 from swarmpy.worker.network.mesh.device import MeshDevice
 from swarmpy.worker.network.mesh.endpoint_choice import EndpointSelector
@@ -182,7 +182,7 @@ class MeshTunnel:
 
 
 def _plan_peers(config: MeshConfig, own: MeshPeer, peers: Mapping[str, MeshPeer]) -> _PeerPlan:
-    routed = [IPv4Network(subnet) for subnet in routes.routed_subnets(COMMON_PREFIX)]
+    routed = [IPv4Network(subnet) for subnet in routes.routed_subnets(is_node_device)]
     plan = _PeerPlan({}, {}, {})
     for peer in peers.values():
         hosts = endpoint_choice.rank_candidates(peer, own, config, routed)
