@@ -157,11 +157,6 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> _
     return _Values(masker, None not in sent and len(configs) <= _MAX_ARCHIVED_BYTES)
 
 
-def sent_texts(view: StoreView, container: ContainerSpec) -> Iterator[str]:
-    """Yield the text files that were uploaded for a container, up to `_MAX_ARCHIVED_BYTES` in all."""
-    return (text for archive in _read_archives(view, container) for text in archive or ())
-
-
 def _read_archives(view: StoreView, container: ContainerSpec) -> Iterator[list[str] | None]:
     """Yield the text files of each uploaded archive, or None if it is gone or no longer fits `_MAX_ARCHIVED_BYTES`."""
     capacity_bytes = _MAX_ARCHIVED_BYTES
