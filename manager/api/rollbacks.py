@@ -101,8 +101,9 @@ class RollbacksApi:
                 )
             if entry.outcome is not VersionOutcome.COMPLETED:
                 warnings.append(f"version {number} never completed its rollout: {entry.message or 'it was superseded'}")
-            warnings.extend((*undo_warnings(tx, service.spec, spec), *rollback_warnings(service, spec)))
-            return restore_spec(tx, service, spec, now_s, restored_from=number)
+            restored = restore_spec(tx, service, spec, now_s, restored_from=number)
+            warnings.extend((*undo_warnings(tx, service.spec, spec, restored.spec), *rollback_warnings(service, spec)))
+            return restored
 
         service = await self._store.update(change, request_id=request_id)
         return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
@@ -277,8 +278,7 @@ def _undo(tx: Transaction, record: DeployRecord, sub_paths: SubPaths, now_s: flo
     assert service is not None and record.before is not None
     spec = _spec_before_deploy(tx, record, service)
     restored = restore_spec(tx, service, spec, now_s, sub_paths=sub_paths)
-    warnings = (*undo_warnings(tx, service.spec, spec), *spec_warnings(tx, restored.spec, service.spec))
-    warnings += tuple(text for text in describe_unpublished(spec, restored.spec) if text not in warnings)
+    warnings = (*undo_warnings(tx, service.spec, spec, restored.spec), *spec_warnings(tx, restored.spec, service.spec))
     point = latest_point(tx, record.stack)
     if point is not None and record.name in point.updated and has_new_image_for_data(spec, service.spec):
         command = f"swarmpy stack rollback --with-data {record.stack}"

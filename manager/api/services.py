@@ -141,8 +141,9 @@ class ServicesApi:
             if spec is None:
                 previous = _previous_spec(tx, service)
                 check_lone_rollback(tx, service, previous)
-                warnings[:] = [*undo_warnings(tx, service.spec, previous), *rollback_warnings(service, previous)]
                 restored = restore_spec(tx, service, previous, now_s, auth=auth)
+                warnings[:] = undo_warnings(tx, service.spec, previous, restored.spec)
+                warnings.extend(rollback_warnings(service, previous))
                 amend_deploy_record(tx, service, restored.spec)
                 return restored
             baseline = Baseline(allows_regressions=True) if allow_regressions else None

@@ -32,6 +32,7 @@ from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.policy.undo import rerun_reason
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind
+from swarmpy.model.deploys.restrictions import describe_unpublished
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import FailureAction, enum_name
@@ -123,7 +124,13 @@ def _await_restored_versions(state: DeployState) -> Step:
 def _ended(state: DeployState, returned: Sequence[DeployEvent], failing: Sequence[str]) -> StackDeploy:
     message = state.deploy.message + (f"; still failing: {', '.join(failing)}" if failing else "")
     is_back = bool(returned) and not failing and all(event.kind in _RETURNED for event in returned)
-    return state.ended(DeployResult.ROLLED_BACK if is_back else DeployResult.FAILED, message)
+    warnings = (
+        DeployEvent(DeployEventKind.WARNING, event.name, note=note)
+        for event in returned
+        if (service := state.service(event.name)) and (before := state.staged[event.name].before)
+        for note in describe_unpublished(before, service.spec)
+    )
+    return state.ended(DeployResult.ROLLED_BACK if is_back else DeployResult.FAILED, message, *warnings)
 
 
 def reason_to_stay(state: DeployState, service: Service) -> str:

@@ -33,9 +33,11 @@ def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSp
     return keep_restrictions(service.spec, before), [*notes, *undo_warnings(view, service.spec, before)]
 
 
-def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
+def undo_warnings(
+    view: StoreView, present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec | None = None
+) -> Iterator[str]:
     """Yield warnings about restoring `earlier`: changes that affect clients, and outdated secrets or configs."""
-    yield from describe_undo(present, earlier)
+    yield from describe_undo(present, earlier, restored)
     for noun, reference in file_references(earlier.task.container):
         if not reference.archive_part and is_outdated(view, reference):  # the old version may hold a revoked password
             number = split_payload_id(reference.payload)[1]

@@ -45,7 +45,7 @@ def find_removals(deployed: Sequence[ServiceSpec], desired: Sequence[ServiceSpec
             sources = {record.source for record in mounts_of(spec.task).backed_up}
             if not sources or not sources <= saved:
                 settings.append("the backup schedule")
-        lost_ports = [*_lost_lists(spec, after.get(spec.name, spec)), *_lost_ports(spec, ports)]
+        lost_ports = [*_lost_lists(spec, after), *_lost_ports(spec, ports)]
         if lost_ports or settings:
             found.append(Removal(spec.name, settings, lost_ports))
     return found
@@ -79,8 +79,16 @@ def _lost_routes(spec: ServiceSpec, remaining: Mapping[str, RouteSpec]) -> Itera
                 yield f"`{option_name(field)}` from route {route.address}"
 
 
-def _lost_lists(spec: ServiceSpec, desired: ServiceSpec) -> Iterator[str]:
-    ports = desired.endpoint.ports
+def _lost_lists(spec: ServiceSpec, after: Mapping[str, ServiceSpec]) -> Iterator[str]:
+    restricted = {_port_key(spec, port) for port in spec.endpoint.ports if is_restricted(port.allow)}
+    if not restricted:
+        return
+    ports = [  # the service's own, and those that move to another service
+        port
+        for owner in after.values()
+        for port in owner.endpoint.ports
+        if owner.name == spec.name or _port_key(owner, port) in restricted
+    ]
     for port, allow in zip(ports, inherited_sources(spec.endpoint.ports, ports), strict=True):
         if is_restricted(allow) and not port.allow:
             yield f"`x-allow` from port {port.published or port.target}"

@@ -124,6 +124,16 @@ async def test_an_undo_restores_the_old_owner_before_it_removes_the_new_one(worl
     assert (served, app.numbers) == (["api", "front", "api"], {"api": 1, "worker": 1})
 
 
+@pytest.mark.parametrize("crashing", ["api", "worker"])
+@scenario
+async def test_an_undo_says_that_it_leaves_a_port_unpublished(world, crashing):
+    app = await deployed(world, routed("api", 1, allow=(), port=8080), service("worker", 1))
+    api = routed("api", 2, fate="-crash" * (crashing == "api"))
+    deploy = await app.deploy(api, service("worker", 2, fate="-crash", healthy=("api",)))
+    assert (deploy.result, world.cluster.service("app_api").spec.endpoint.ports) == (DeployResult.ROLLED_BACK, ())
+    assert [event.name for event in app.latest.run.events if "8080/tcp is not published" in event.note] == ["app_api"]
+
+
 @scenario
 async def test_two_services_swap_their_routes_and_swap_them_back(world):
     app = await deployed(world, routed("a", 1, fate=SLOW), routed("b", 1, OTHER, fate=SLOW))

@@ -259,10 +259,11 @@ def _strip_whitespace(expression: str) -> str:
     return "".join(expression.split())
 
 
-def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, removed: str) -> tuple[PortSpec, ...]:
+def _merge_ports(current: Sequence[PortSpec], flags: FlagValues, added: str, removed: str) -> tuple[PortSpec, ...]:
     """Return the updated ports. An added port replaces one with the same published port or auto-assigned target.
 
-    It inherits that port's `allow` list, unless it has one. Conflicts between added ports are left to spec validation.
+    Unless it has an `allow` list, it inherits that of the port which it replaces, even if the flags remove that port.
+    Conflicts between added ports are left to spec validation.
     """
     ports = list(current)
     if removed:
@@ -277,7 +278,7 @@ def _merge_ports(current: Iterable[PortSpec], flags: FlagValues, added: str, rem
         )
     )
     kept = (old for old in ports if not any(_ports_conflict(old, port) for port in new))
-    return keep_sources(ports, deduplicate_ports((*kept, *new)))
+    return keep_sources(current, deduplicate_ports((*kept, *new)))
 
 
 def _is_target(port: PortSpec, target: int, transport: Transport, *, publish: bool) -> bool:

@@ -140,13 +140,16 @@ def _restrict_ports(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
     return replace(restored, endpoint=replace(restored.endpoint, ports=tuple(ports)))
 
 
-def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
+def describe_undo(present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec | None = None) -> Iterator[str]:
     """Yield the warnings for an abort or a rollback from the spec `present` to `earlier`.
 
     They name the settings that are kept (backups, `at_most_one`, route restrictions), any loss of data protection, the
     routes that are removed or served again, and the ports that are or are not published again.
+
+    Args:
+        restored: the rollback's result, if it is known. It also has the restrictions of routes that were taken back.
     """
-    restored = keep_restrictions(present, earlier)
+    restored = restored or keep_restrictions(present, earlier)
     if restored.backup != earlier.backup:
         yield "the service keeps its backups: turn them off with `swarmpy service update --backup-schedule none`"
     if restored.at_most_one and not earlier.at_most_one:
@@ -168,7 +171,8 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec) -> Iterator[str]:
 
 def describe_unpublished(earlier: ServiceSpec, restored: ServiceSpec) -> Iterator[str]:
     """Yield a warning if a rollback to `earlier` has left ports unpublished."""
-    if closed := sorted(_published(earlier) - _published(restored)):
+    twins = open_twins(replace(earlier, routes=restored.routes))
+    if closed := sorted(set(map(_port_name, twins)) - _published(restored)):
         yield f"{_listed('port', closed)} is not published, as it would bypass a restricted route: give it `allow`"
 
 

@@ -116,9 +116,29 @@ async def test_a_rollback_makes_no_twin_of_a_route_that_it_takes_back(project, i
     assert (project.specs["shop_web"].routes[0].allow, ports(project)) == (("10.0.0.0/8",), {})
 
 
-async def test_a_deploy_says_that_it_removes_a_ports_list(project):
+async def test_the_rollback_of_one_service_says_that_a_route_which_it_takes_back_closes_its_port(project):
+    await deploy(project, web("'8080:80'", OPEN))
+    await deploy(project, "{image: 'web:2'}", others=f"front: {web(route=f'{OPEN},allow=10.0.0.0/8')}")
+    done = await project.run("service rollback -d shop_web")
+    assert ports(project) == {}
+    assert "port 8080/tcp is not published" in done.err and "is published again" not in done.err
+
+
+@pytest.mark.parametrize("name", ["web", "renamed"])
+async def test_a_deploy_says_that_it_removes_a_ports_list(project, name):
     await deploy(project, web("'8080:81,allow=private'"))
-    assert "removes `x-allow` from port 8080 of shop_web" in await deploy(project, web("'8080:81'"))
+    project.write(f"services: {{{name}: {{image: web, ports: ['8080:81']}}}}")
+    assert "`x-allow` from port 8080 of shop_web" in (await project.deploy("--prune shop")).err
+
+
+@pytest.mark.parametrize(
+    ("port", "expected"),
+    [("9090:81", {9090: ("private",)}), ("8080:82", {8080: ("private",)}), ("9090:82", {9090: ()})],
+)
+async def test_a_port_that_flags_remove_and_add_in_one_update_keeps_its_list(project, port, expected):
+    await deploy(project, web("'8080:81,allow=private'"))
+    await project.run(f"service update -d --publish-rm 81 --publish-add {port} shop_web")
+    assert ports(project) == expected
 
 
 async def deploy_merged(project, way, base, later):
