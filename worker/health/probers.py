@@ -90,7 +90,8 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
         )
     if isinstance(error, TimeoutError):
         output = f"no response to {request} within {check.timeout_s:g} s"
-        return ProbeResult(False, output, code=TIMED_OUT, is_unanswered=True)
+        # A server that has begun with anything but a status line speaks another protocol, and is not merely slow.
+        return ProbeResult(False, output, code=TIMED_OUT, is_unanswered=b"HTTP".startswith(outcome.line))
     if isinstance(error, OSError) and not outcome.is_connected:
         return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
     if error is not None:

@@ -23,8 +23,16 @@ _URL_CHARACTERS: Final = "!#$%&'()*+,/:;=?@[]"
 _TIMEOUT_S: Final = 15.0
 _SHORT_TIMEOUT_S: Final = 5.0
 """The timeout for a port that has not responded before, and so may not speak HTTP."""
-FIRST_RESPONSE_TIMEOUT_S: Final = 60.0
-"""The timeout for further requests to a first version that has not responded. It may compile its pages on demand."""
+_FIRST_ROUTE_TIMEOUT_S: Final = 60.0
+_FIRST_PORT_TIMEOUT_S: Final = 30.0
+
+
+def first_response_timeout_s(test: SmokeTest) -> float:
+    """Return the timeout for further requests to a first version that has not responded. It may compile on demand.
+
+    The timeout is shorter without a route, since a server on a web port may wait for a client of another protocol.
+    """
+    return _FIRST_ROUTE_TIMEOUT_S if test.scheme else _FIRST_PORT_TIMEOUT_S
 
 
 def smoke_test_request(test: SmokeTest, port: HostPort, previous: int = 0) -> HealthCheckConfig:

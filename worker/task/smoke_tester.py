@@ -16,7 +16,6 @@ from swarmpy.model.workload.smoke_test import (
 )
 from swarmpy.util.clock import Clock
 from swarmpy.worker.health import smoke_test
-from swarmpy.worker.health.smoke_test import FIRST_RESPONSE_TIMEOUT_S
 from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.task_prober import TaskProber
 from swarmpy.worker.task.tracked_task import TrackedTask
@@ -37,7 +36,7 @@ class SmokeTester:
         previous = probed if probed > 0 else test.previous_status or probed
         request = smoke_test.smoke_test_request(test, port, previous)
         has_worked = is_working(tracked.previous_final_status) or bool(test.redirects and test.redirects.has_worked)
-        send = partial(self._prober.probe, tracked)
+        send, first_timeout_s = partial(self._prober.probe, tracked), smoke_test.first_response_timeout_s(test)
         while test.is_http or previous > 0:
             result = await send(request)
             failure = smoke_test.describe_failure(test, previous, result)
@@ -51,8 +50,8 @@ class SmokeTester:
             # nginx does for `return 444`, and some gRPC and WebSocket servers do for a plain request.
             must_respond = bool(test.scheme) and not result.is_closed
             outcome = compare_statuses(previous, status, has_check=has_check, must_respond=must_respond)
-            if not previous and status == NO_RESPONSE and request.timeout_s < FIRST_RESPONSE_TIMEOUT_S:
-                request, outcome = replace(request, timeout_s=FIRST_RESPONSE_TIMEOUT_S), SmokeTestResult.FAIL
+            if not previous and status == NO_RESPONSE and request.timeout_s < first_timeout_s:
+                request, outcome = replace(request, timeout_s=first_timeout_s), SmokeTestResult.FAIL
             if only_warns or outcome is not SmokeTestResult.FAIL:
                 break
             tracked.health.smoke_test_failure = failure

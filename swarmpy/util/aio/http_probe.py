@@ -29,7 +29,8 @@ class HttpProbeOutcome:
 
     Attributes:
         status: the status of the final response; 0 if there was none.
-        line: the last line that was read as a status line; empty if the server closed the connection instead.
+        line: the last line that was read as a status line; empty if the server closed the connection instead. After a
+            timeout it has the first byte of that line, if one has arrived.
         error: what ended the exchange early, such as a `TimeoutError`, or a `ValueError` for an overlong line.
     """
 
@@ -58,7 +59,7 @@ async def http_get(
             outcome.is_connected = True
             try:
                 writer.write(f"GET {path} HTTP/1.1\r\n{lines}Connection: close\r\n\r\n".encode("latin-1", "replace"))
-                outcome.status, outcome.line = await _read_final_status(reader)
+                await _read_final_status(reader, outcome)
                 if reads_location and outcome.status in _REDIRECTS:
                     outcome.location = await _read_headers(reader)
             finally:
@@ -75,12 +76,16 @@ async def abort_connection(writer: asyncio.StreamWriter) -> None:
         await writer.wait_closed()
 
 
-async def _read_final_status(reader: asyncio.StreamReader) -> tuple[int, bytes]:
+async def _read_final_status(reader: asyncio.StreamReader, outcome: HttpProbeOutcome) -> None:
     while True:
-        line = await reader.readline()
-        status = int(match[1]) if (match := _STATUS_LINE.match(line)) else 0
+        outcome.line = await reader.read(1)
+        if outcome.line != b"\n":
+            outcome.line += await reader.readline()
+        status = int(match[1]) if (match := _STATUS_LINE.match(outcome.line)) else 0
         if not 100 <= status < 200 or status == _SWITCHING_PROTOCOLS:
-            return status, line
+            outcome.status = status
+            return
+        outcome.line = b""
         await _read_headers(reader)
 
 

@@ -27,6 +27,7 @@ from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.network.host_network import HostNetwork
 from swarmpy.worker.network.link import ipv6, names
 from swarmpy.worker.network.link.pool import SubnetConstraints
+from swarmpy.worker.network.records import StoredNetwork
 from swarmpy.worker.network.snapshot import NetworkSnapshot, PrivatePort
 from swarmpy.worker.network.teardown import tear_down_networks
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
@@ -98,8 +99,9 @@ class Lab:
 
         blocking_until(has_address, what=f"the node has an address in {prefix}")
 
-    def restart_worker(self) -> None:
-        opening = partial(HostNetwork, self.node.place, SystemClock(), random.Random(1), SubnetConstraints())
+    def restart_worker(self, stored: StoredNetwork | None = None) -> None:
+        arguments = (self.node.place, SystemClock(), random.Random(1), SubnetConstraints(), None)
+        opening = partial(HostNetwork, *arguments, stored or StoredNetwork())
         self.machine = self._stack.enter_context(self.node.run(opening))
 
     def attach(self, wiring: TaskNetworkConfig, *private_ports: PrivatePort) -> Path:
@@ -241,9 +243,10 @@ def test_internal_networks_stay_closed(lab: Lab, node_lacks_ipv4: bool) -> None:
 
 def test_what_is_closed_over_ipv4_is_closed_over_ipv6(lab: Lab) -> None:
     own = PrivatePort(str(lab.node.place.data_address), Transport.UDP, 20001)
-    task = lab.attach(on_network("web", 1), own, PrivatePort(NEIGHBOR, Transport.UDP, 20002))
+    wiring, ports = on_network("web", 1), frozenset((own, PrivatePort(NEIGHBOR, Transport.UDP, 20002)))
+    task = lab.attach(wiring, *ports)
     node, neighbor, router = lab.node.namespace, lab.neighbor.namespace, lab.router.namespace
-    lab.restart_worker()  # the next worker does not know the ports yet
+    lab.restart_worker(StoredNetwork((wiring,), private_ports=ports))  # no manager has sent the ports again yet
     for receiver, address, port in ((node, NODE, 20002), (neighbor, NEIGHBOR, 20001), (router, OUTSIDE, 20002)):
         arrives(task, receiver, address, port)
     assert not receives(task, node, NODE, 20001)

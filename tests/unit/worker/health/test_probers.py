@@ -82,6 +82,21 @@ async def test_http_waits_no_longer_than_its_timeout() -> None:
     assert result.is_unanswered and not result.is_closed
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(("start", "is_unanswered"), [(b"HT", True), (b"login: ", False)])
+async def test_a_greeting_of_another_protocol_is_not_a_slow_response(start: bytes, is_unanswered: bool) -> None:
+    async def greet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(start)
+        with suppress(ConnectionError):
+            await reader.read()
+        writer.close()
+
+    async with await asyncio.start_server(greet, "127.0.0.1", 0) as listening:
+        port = HostPort(target=80, port=listening.sockets[0].getsockname()[1])
+        result = await probe_http(http(port, timeout_s=1.0), "127.0.0.1")
+    assert (result.passed, result.is_unanswered) == (False, is_unanswered)
+
+
 async def test_tcp_requires_every_port_to_listen() -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
