@@ -261,8 +261,8 @@ class ServiceEndpoint(Model, frozen=True):
 class Backend(Model, frozen=True):
     """A task that service names resolve to (`Task.is_discoverable`). `address` is its node's data address.
 
-    The task has not listened on its `closed_ports` yet. `starting` is true while those ports keep the task from being
-    ready.
+    The task has not listened on its `closed_ports` yet. `starting` is true while those ports, or an undeclared port on
+    which it is expected to listen, keep the task from being ready.
 
     Attributes:
         canary: the task runs a version that has not been promoted.
@@ -298,11 +298,13 @@ class Backend(Model, frozen=True):
 def backends_for(backends: Sequence[Backend], port: TargetPort) -> list[Backend]:
     """Return the backends over which a port is load balanced: those that listen on it.
 
-    If no backend is known to listen on the port, return all ready backends, since a program may listen where probes do
-    not see it.
+    A backend that waits for an undeclared port is used only if no other listens, since its server may be a proxy for
+    that port. If no backend is known to listen on the port, return all ready backends, since a program may listen where
+    probes do not see it.
     """
     listening = [backend for backend in backends if port not in backend.closed_ports]
-    return listening or [backend for backend in backends if not backend.starting]
+    preferred = [backend for backend in listening if backend.closed_ports or not backend.starting]
+    return preferred or listening or [backend for backend in backends if not backend.starting]
 
 
 class Neighbour(Model, frozen=True):

@@ -284,7 +284,9 @@ class NetworkScopedDnsView(DnsView):
             if service_network.network_id in network_ids and service_network.vip
         ]
         if not with_vip:
-            return addresses_of(ready)
+            # As behind a VIP, starting tasks get clients only while none is ready. Their peers must still find them.
+            is_peer = endpoint.service_id == self._service_id
+            return addresses_of(ready if is_peer else self._most_ready(list(ready)))
         rows = self.zone.table.neighbours.rows
         ready_counts = Counter(address.network_id for b in ready for address in rows[b.task_id].addresses)
         return (max(with_vip, key=lambda service_network: ready_counts[service_network.network_id]).vip,)

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 import msgspec
+import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.networking.endpoints import (
@@ -322,3 +323,10 @@ def test_a_port_is_forwarded_only_to_tasks_that_listen_on_it() -> None:
     assert forwarded_to(closed=443, starting=True, others=(2,)) == {way(1), way(2)}
     assert forwarded_to(closed=80, starting=False, others=(2,)) == {way(2)}
     assert forwarded_to(closed=80, starting=False, others=()) == {way(1)}, "it may listen where probes do not see it"
+
+
+@pytest.mark.parametrize(("others", "expected"), [((2,), 2), ((), 1)])
+def test_a_task_that_waits_for_an_undeclared_port_gets_traffic_only_if_none_is_ready(others, expected) -> None:
+    (row,) = update(2, 1).backends
+    later = EndpointsUpdate(revision=2, starting_backends=(msgspec.structs.replace(row, starting=True),))
+    assert service_routes(table(update(1, *others, complete=True), later), "web", (HERE,)) == {way(expected)}

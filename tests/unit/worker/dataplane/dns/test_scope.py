@@ -328,3 +328,16 @@ def test_a_service_without_backends_resolves_to_the_starting_tasks_that_are_last
     )
     world.apply(EndpointsUpdate(revision=3, backends=(task(D1, "id-shop_db", slot=1),)))
     assert _asked_twice(world, "tasks.shop_db", "A", "net1") == ["10.1.0.21"]
+
+
+def test_without_a_vip_other_services_find_a_starting_task_only_while_none_is_ready(world: DnsHarness) -> None:
+    both = ["10.1.0.21", "10.1.0.22"]
+    assert _asked_twice(world, "shop_db", "A", "net1") == both
+    starting = msgspec.structs.replace(task(D2, "id-shop_db", slot=2), starting=True)
+    world.apply(EndpointsUpdate(revision=2, starting_backends=(starting,)))
+    assert _asked_twice(world, "shop_db", "A", "net1") == ["10.1.0.21"]
+    assert _asked_twice(world, "tasks.shop_db", "A", "net1") == both
+    for_peer = make_view(world.zone, frozenset({"net1"}), "shop", "id-shop_db").find(["shop_db"])
+    assert isinstance(for_peer, ResolvedName) and list(for_peer.addresses) == both
+    world.apply(EndpointsUpdate(revision=3, removed_backends=(D1,)))
+    assert _asked_twice(world, "shop_db", "A", "net1") == ["10.1.0.22"]
