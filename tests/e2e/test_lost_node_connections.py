@@ -49,7 +49,9 @@ async def test_waiting_clients_are_reset_only_when_the_task_is_unreachable():
             "--route",
             "srv.test:7,tls=off",
         )
-        await cli(*create, "--name", "srv", "--constraint", "node.hostname==node2", *ports, IMAGE, *SILENT_SERVER)
+        # The server never responds, so it would fail the smoke test of a monitored service.
+        options = ("--constraint", "node.hostname==node2", "--update-monitor", "1ms", *ports)
+        await cli(*create, "--name", "srv", *options, IMAGE, *SILENT_SERVER)
         await cli(*create, "--name", "cl", "--constraint", "node.hostname==node1", IMAGE, *SLEEP)
         (server,), (client,) = await swarm.running("srv", 1), await swarm.running("cl", 1)
         inside, vip = swarm.netns_path(client), await swarm.vip("srv", network)

@@ -16,7 +16,7 @@ from scripts.cluster import until
 from swarmpy.client.sessions import Ended, Output, Ready
 from swarmpy.errors import Code, SwarmError
 from swarmpy.linux import proc
-from swarmpy.model.spec.service_spec import PortSpec
+from swarmpy.model.spec.service_spec import PortSpec, UpdateConfig
 from swarmpy.model.states import Availability
 from swarmpy.rpc.tcp_relay import reset_on_close
 from tests.support.swarm import Swarm, process_spec
@@ -158,7 +158,9 @@ async def request(port, data):
 
 
 async def test_port_forward_half_closes_and_follows_a_replaced_task(swarm):
-    await swarm.create(process_spec("digest", sys.executable, "-c", DIGEST_SERVER, ports=(PortSpec(target=8000),)))
+    unmonitored = UpdateConfig(monitor_s=0.001)  # the smoke test would wait for a server that is silent until EOF
+    command, ports = (sys.executable, "-c", DIGEST_SERVER), (PortSpec(target=8000),)
+    await swarm.create(process_spec("digest", *command, ports=ports, update=unmonitored))
     (first,) = await swarm.running("digest", 1)
     data = os.urandom(3_000_000)
     async with port_forward(swarm.manager, "digest", ":8000") as port:
