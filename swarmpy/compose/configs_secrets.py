@@ -230,7 +230,7 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
     """Return the secrets and configs with their data loaded and validated.
 
     A secret that `specs` use as an environment variable is also checked to be a valid variable value, and a
-    config that their routes show to be a valid page.
+    config that their routes show to be a valid page. Equal declarations of one name count once.
 
     Raises:
         SwarmError: INVALID_ARGUMENT, listing every error with its file and line.
@@ -240,7 +240,7 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
         reference.source: reference for spec in specs for reference in secret_variables(spec.task.container).values()
     }
     pages = {name for spec in specs for route in spec.routes for name in route.config_names}
-    found = []
+    found, named = [], dict[tuple[str, str], StackConfigOrSecret]()
     for declared in data:
         if declared.spec is None:
             found.append(declared)
@@ -259,6 +259,10 @@ def load_data(data: Sequence[StackConfigOrSecret], specs: Collection[ServiceSpec
         spec = msgspec.structs.replace(declared.spec, data=content)
         for problem in declared.kind.problems(spec):
             diagnostics.error(node_at(declared.node, key), declared.path, str(problem))
-        found.append(replace(declared, spec=spec))
+        loaded = replace(declared, spec=spec)
+        if (first := named.setdefault((declared.kind.noun, spec.name.casefold()), loaded)) is loaded:
+            found.append(loaded)
+        elif first.spec != spec:
+            diagnostics.error(declared.node, declared.path, f"has the name of {first.path}, but differs: rename one")
     diagnostics.raise_if_any()
     return found

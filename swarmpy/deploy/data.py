@@ -14,7 +14,6 @@ from swarmpy.compose.plan import DeployAction
 from swarmpy.deploy.archives import restorable_parts, send_parts
 from swarmpy.deploy.batches import call_for_each
 from swarmpy.deploy.changes import PlannedChange
-from swarmpy.errors import Code, SwarmError
 from swarmpy.model.spec.payloads import file_references
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, ServiceSpec
 
@@ -152,19 +151,6 @@ async def list_stack_data(client: Client, stack: str) -> list[tuple[str, str]]:
 
     wanted = SecretFilter(labels={STACK_LABEL: stack})
     return [(kind.noun, row.name) for kind in DATA_KINDS for row in await _data_api(client, kind).list(wanted)]
-
-
-async def remove_data(listener: MessageListener, client: Client, data: Sequence[tuple[str, str]]) -> None:
-    """Remove secrets and configs. Any that another service still uses is kept, with a warning."""
-    for noun, name in sorted(data):
-        listener.echo(f"Removing {noun} {name}")
-        try:
-            await getattr(client, f"{noun}s").remove(name)
-        except SwarmError as error:
-            if error.code is Code.FAILED_PRECONDITION:
-                listener.warn(f"Warning: {error.message}")
-            elif error.code is not Code.NOT_FOUND:
-                raise
 
 
 async def unused_data(client: Client, request: DeployRequest) -> list[tuple[str, str]]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Final
@@ -91,6 +91,7 @@ class KeptImages:
     ) -> None:
         self._listener, self._client = listener, client
         self._request, self._resolver = request, resolver
+        self._groups: list[_TagGroup] = []
         self._unpinned: set[str] = set()  # the names of the services that keep a tag without a digest
         self._notes: dict[str, list[str]] = {}  # the names of the services that each note is about
         self._followers: list[StackService] = []  # the services that have followed their tag, and would now stay
@@ -115,14 +116,26 @@ class KeptImages:
         for service in (chosen.get(declared.short, declared) for declared in self._request.whole or stack.services):
             if _is_tag(named := service.spec.labels.get(IMAGE_LABEL, "")):
                 by_tag.setdefault(normalize_image(named), []).append(service)
-        for services in by_tag.values():
-            group = self._read_group(services, deployed, chosen)
-            for service in (service for service in services if service.short in chosen):
+        self._groups = [self._read_group(services, deployed, chosen) for services in by_tag.values()]
+        for group in self._groups:
+            for service in (service for service in group.services if service.short in chosen):
                 spec = await self._decide(service, deployed.get(service.spec.name), group)
                 chosen[service.short] = replace(service, spec=spec)
         if errors := [error for service in self._followers for error in locate(service, [_FOLLOWED])]:
             raise deploy_error("", self._request.name, (), errors)
         return replace(stack, services=list(chosen.values()))
+
+    def staying(self, with_data: Collection[str]) -> Iterator[str]:
+        """Yield the names of the services that later deploys will leave on their image. Call `apply` first.
+
+        Args:
+            with_data: the names of the services that will have data, if only in a `VOLUME` of their image.
+        """
+        for group in self._groups:
+            has_data = bool(group.owners) or any(service.spec.name in with_data for service in group.services)
+            for service in group.services:
+                if keeps_digest(service.spec, service.pull_policy, group.policies, has_data=has_data):
+                    yield service.spec.name
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
         """Pin each kept tag without a digest to the nodes' digest, if the deploy replaces the service's tasks anyway.

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from itertools import count
 from typing import TYPE_CHECKING
@@ -12,7 +12,7 @@ import msgspec
 from swarmpy.compose.convert import ConvertedStack
 from swarmpy.compose.order import StackService
 from swarmpy.compose.refusals import locate
-from swarmpy.errors import Code, Problem, SwarmError
+from swarmpy.errors import Problem
 from swarmpy.model import features
 from swarmpy.model.networking.mesh import MeshPhase
 from swarmpy.model.networking.network import ENCRYPTED, Network, NetworkSpec
@@ -46,20 +46,25 @@ async def create_networks(listener: MessageListener, client: Client, desired: Co
 
 
 async def _update_network(listener: MessageListener, client: Client, spec: NetworkSpec, existing: Network) -> None:
-    """Apply the IPv6 setting, which is the only one that can change, and warn about any other difference."""
+    """Apply the IPv6 setting, which is the only one that can change."""
     name = existing.name
     if changes_ipv6(spec, existing):
         listener.echo(f"Updating network {name}")
         await client.networks.set_ipv6(existing.id, spec.ipv6)
     elif spec.ipv6 is None and existing.spec.ipv6:
         listener.echo(f"Network {name} keeps IPv6, which a rollback may need; `enable_ipv6: false` turns it off")
+    warn_about_difference(listener, spec, existing)
+
+
+def warn_about_difference(listener: MessageListener, spec: NetworkSpec, existing: Network) -> None:
+    """Warn if the files give an existing network settings that a deploy cannot apply."""
     # The checks have refused a network that becomes encrypted, unless the mesh encrypts it already.
     options = {key: value for key, value in spec.options.items() if key != ENCRYPTED or existing.spec.is_encrypted}
     if msgspec.structs.replace(spec, ipv6=existing.spec.ipv6, options=options) != existing.spec:
         is_local = existing.spec.driver is NetworkDriver.BRIDGE
         problem = "only connects the tasks of one node," if is_local else "differs from the Compose file"
         listener.warn(
-            f"Warning: network {name} {problem} and is left unchanged: to recreate it, remove the stack first"
+            f"Warning: network {existing.name} {problem} and is left unchanged: to recreate it, remove the stack first"
         )
 
 
@@ -116,19 +121,6 @@ async def list_stack_networks(client: Client, stack: str) -> list[Network]:
 
     found = await client.networks.list(NetworkFilter(labels={STACK_LABEL: stack}))
     return sorted(found, key=lambda network: network.name)
-
-
-async def remove_networks(listener: MessageListener, client: Client, networks: Sequence[Network]) -> None:
-    """Remove networks. Any that another service still uses is kept, with a warning."""
-    for network in networks:
-        listener.echo(f"Removing network {network.name}")
-        try:
-            await client.networks.remove(network.id)
-        except SwarmError as error:
-            if error.code is Code.FAILED_PRECONDITION:
-                listener.warn(f"Warning: {error.message}")
-            elif error.code is not Code.NOT_FOUND:
-                raise
 
 
 def unused_networks(networks: Iterable[Network], desired: ConvertedStack) -> list[Network]:

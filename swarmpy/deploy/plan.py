@@ -15,14 +15,8 @@ from swarmpy.deploy.checks import check_stack
 from swarmpy.deploy.data import apply_data, list_data, unused_data
 from swarmpy.deploy.databases import UnsavedDatabases, carried_paths
 from swarmpy.deploy.kept_images import KeptImages
-from swarmpy.deploy.networks import (
-    changes_ipv6,
-    list_stack_networks,
-    unused_networks,
-)
-from swarmpy.deploy.preparation import (
-    report_removals,
-)
+from swarmpy.deploy.networks import changes_ipv6, list_stack_networks, unused_networks, warn_about_difference
+from swarmpy.deploy.preparation import report_removals
 from swarmpy.deploy.review import review_final
 from swarmpy.deploy.state import fetch_stack_state
 from swarmpy.deploy.table import table_rows
@@ -79,7 +73,7 @@ async def plan_stack(
     stack = await kept.apply(with_images, existing)
     review = await review_final(listener, client, cluster, checked, stack, existing, resolver)
     services, networks = review.stack.services, await client.networks.list()
-    planned = list(_network_changes(desired, networks))
+    planned = list(_network_changes(listener, desired, networks))
     await apply_data(listener, client, data, await list_data(client, data), (), planned)
     removed = []
     if prune:
@@ -103,16 +97,21 @@ async def plan_stack(
         *(change for step in steps for change in _service_change(step, names, show_values=show_values)),
         *(PlannedChange(DeployAction.REMOVE, kind, name) for kind, name in removed),
     ]
-    return StackPlan(changes, steps, table_rows(review.plan, services))
+    return StackPlan(changes, steps, table_rows(review.plan, services, kept))
 
 
-def _network_changes(desired: ConvertedStack, networks: Sequence[Network]) -> Iterator[PlannedChange]:
+def _network_changes(
+    listener: MessageListener, desired: ConvertedStack, networks: Sequence[Network]
+) -> Iterator[PlannedChange]:
     existing = {network.name: network for network in networks}
     for network in desired.networks:
         if network.name not in existing:
             yield PlannedChange(DeployAction.CREATE, "network", network.name)
-        elif network.spec is not None and changes_ipv6(network.spec, existing[network.name]):
-            yield PlannedChange(DeployAction.UPDATE, "network", network.name, "enable_ipv6 changes; no task restarts")
+        elif network.spec is not None:
+            warn_about_difference(listener, network.spec, existing[network.name])
+            if changes_ipv6(network.spec, existing[network.name]):
+                effect = "enable_ipv6 changes; no task restarts"
+                yield PlannedChange(DeployAction.UPDATE, "network", network.name, effect)
 
 
 def _summary(steps: Sequence[DeployStep]) -> str:

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from swarmpy.client import SecretFilter
 from swarmpy.client.waiting import tasks_gone
 from swarmpy.compose.configs_secrets import SECRET
-from swarmpy.deploy.data import list_stack_data, remove_data
-from swarmpy.deploy.networks import list_stack_networks, remove_networks
+from swarmpy.deploy.data import list_stack_data
+from swarmpy.deploy.networks import list_stack_networks
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.users import Role, is_granted
@@ -60,8 +60,8 @@ async def remove_stacks(
         with console.if_interrupted("The tasks continue to stop. Run this command again to remove the rest."):
             await tasks_gone(client, [service.id for service in removed])
     gone = [name for name in data if not await _is_deployed(client, name)]
-    await remove_networks(listener, client, [network for name in gone for network in networks[name]])
-    await remove_data(listener, client, [item for name in gone for item in data[name]])
+    unused = [network for name in gone for network in networks[name]]
+    await remove_objects(listener, client, unused, [item for name in gone for item in data[name]])
     for name in data:
         if name not in gone or await _is_deployed(client, name):
             raise SwarmError(
@@ -70,6 +70,23 @@ async def remove_stacks(
                 "this command again to remove it",
             )
     return removed
+
+
+async def remove_objects(
+    listener: MessageListener, client: Client, networks: Sequence[Network], data: Sequence[tuple[str, str]]
+) -> None:
+    """Remove networks, and secrets and configs by (kind, name). Any that a service still uses stays, with a warning."""
+    objects = [("network", network.name, network.id) for network in networks]
+    objects += ((noun, name, name) for noun, name in sorted(data))
+    for noun, name, ref in objects:
+        listener.echo(f"Removing {noun} {name}")
+        try:
+            await getattr(client, f"{noun}s").remove(ref)
+        except SwarmError as error:
+            if error.code is Code.FAILED_PRECONDITION:
+                listener.warn(f"Warning: {error.message}")
+            elif error.code is not Code.NOT_FOUND:
+                raise
 
 
 async def _is_deployed(client: Client, name: str) -> bool:

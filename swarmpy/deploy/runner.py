@@ -54,9 +54,12 @@ class DeployRunner:
         self._existing: Sequence[Service] = ()
         self._services: Sequence[StackService] = ()
         self._steps: list[DeployStep] = []
-        self._image_notes: Sequence[str] = ()
         self._rotated: list[str] = []  # the secrets and configs that got new data
         self._unread_images: set[str] = set()  # the services whose image's `VOLUME` paths no registry has given
+
+    @cached_property
+    def _kept(self) -> KeptImages:
+        return KeptImages(self._listener, self._client, self._request, self._resolver)
 
     @cached_property
     def _databases(self) -> UnsavedDatabases:
@@ -94,7 +97,7 @@ class DeployRunner:
         report_next_runs(self._listener, [service.spec for service in self._services])
         if summary:
             self._listener.note(summary)
-        for warning in (*warnings, *self._image_notes):
+        for warning in (*warnings, *self._kept.notes):
             listener.warn(warning)
         self._databases.report_warnings()
         return DeploySummary(
@@ -166,8 +169,7 @@ class DeployRunner:
         """Create the networks, store the secrets and configs, and complete the services' specs."""
         listener, client, request, resolver = self._listener, self._client, self._request, self._resolver
         existing, tasks = await fetch_stack_state(client, request.name)
-        kept = KeptImages(listener, client, request, resolver)
-        stack = await kept.apply(built, existing)
+        stack = await self._kept.apply(built, existing)
         review = await review_final(listener, client, self._cluster, request, stack, existing, resolver)
         self._unread_images = {name for name, paths in review.image_volumes.items() if paths is None}
         known = await list_data(client, request.data)
@@ -181,11 +183,11 @@ class DeployRunner:
         services = self._with_dependencies(
             await with_payloads(client, joined, request.data, payloads, existing), existing
         )
-        self._services, self._existing, self._image_notes = services, existing, kept.notes
-        self._steps = await kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
+        self._services, self._existing = services, existing
+        self._steps = await self._kept.pin_new_tasks(plan_deploy(services, existing, prune=request.prune, tasks=tasks))
         report_removals(listener, services, existing, prune=request.prune)
         await self._databases.inspect_before(self._steps)
-        rows = table_rows(review.plan, services).items()
+        rows = table_rows(review.plan, services, self._kept).items()
         report_table(
             listener, request.name, {name: row for name, row in rows if review.plan.services[name].is_behavior_new}
         )
@@ -198,7 +200,8 @@ class DeployRunner:
         found = {service.name for service in stored if set(service.image_volumes) - set(known.get(service.name, ()))}
         if names := sorted(found & self._unread_images):
             request = PlanRequest(stack, data_roots=data_roots(self._request), image_volumes=dict.fromkeys(names, ()))
-            report_table(self._listener, stack, table_rows(await client.services.plan(request), self._services))
+            plan = await client.services.plan(request)
+            report_table(self._listener, stack, table_rows(plan, self._services, self._kept))
 
     def _with_dependencies(self, services: list[StackService], existing: Sequence[Service]) -> list[StackService]:
         """Make each service depend on the services whose host names it mentions. Skip this in a partial deploy."""

@@ -5,14 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
-from swarmpy.compose.pull_policy import keeps_digest
-from swarmpy.model.spec.service_spec import IMAGE_LABEL
 from swarmpy.model.spec.swarm_image import is_swarm_image
 from swarmpy.model.storage.image_volumes import can_keep_volumes
 
 if TYPE_CHECKING:
     from swarmpy.compose.order import StackService
     from swarmpy.deploy.image_resolver import ServiceImageResolver
+    from swarmpy.deploy.kept_images import KeptImages
     from swarmpy.deploy.listener import DeployListener
     from swarmpy.model.deploys.stack_plan import DryRunResult, ServiceBehavior
     from swarmpy.model.workload.service import Service
@@ -34,16 +33,14 @@ async def find_image_volumes(
     return found
 
 
-def table_rows(plan: DryRunResult, services: Iterable[StackService]) -> dict[str, ServiceBehavior]:
+def table_rows(plan: DryRunResult, services: Iterable[StackService], kept: KeptImages) -> dict[str, ServiceBehavior]:
     """Return the planned behaviors by service name, with the pull policy, which the client applies."""
-    by_name, rows = {service.spec.name: service for service in services}, {}
+    staying, rows = set(kept.staying({name for name, planned in plan.services.items() if planned.has_data})), {}
+    images = {service.spec.name: service.spec.task.container.image for service in services}
     for name, planned in plan.services.items():
-        if name not in by_name or (behavior := planned.behavior) is None:
+        if name not in images or (behavior := planned.behavior) is None:
             continue
-        service, spec = by_name[name], by_name[name].spec
-        tag = spec.labels.get(IMAGE_LABEL, "")
-        is_tag = tag and "@" not in tag and not is_swarm_image(spec.task.container.image)
-        if is_tag and keeps_digest(spec, service.pull_policy, has_data=planned.has_data):
+        if name in staying and not is_swarm_image(images[name]):
             behavior = behavior._replace(update=f"{behavior.update}; the image stays until you ask")
         rows[name] = behavior
     return rows

@@ -123,7 +123,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
         "ProceedService": Policy(Runs.LEADER, Role.OPERATOR, "stop members while others are missing"),
         "AcknowledgeData": Policy(Runs.LEADER, Role.OPERATOR, "acknowledge data that was left behind"),
         "RollbackService RollbackStack": Policy(Runs.LEADER, Role.OPERATOR, "roll back services", restores=True),
-        "CheckSpec": Policy(Runs.READ, Role.OPERATOR, "create or scale services"),
+        "CheckSpec": Policy(Runs.READ, Role.OPERATOR, "deploy services, which needs the deployer role, or scale them"),
         "CreateService": Policy(Runs.LEADER, Role.DEPLOYER, "create services"),
         "RunCommand": Policy(Runs.LEADER, Role.DEPLOYER, "run commands with a service's settings"),
         "RemoveService": Policy(Runs.LEADER, Role.DEPLOYER, "remove services"),

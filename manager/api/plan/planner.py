@@ -40,7 +40,9 @@ from swarmpy.manager.api.dry_run import (
 )
 from swarmpy.manager.api.host_paths import PathLocator, literal_paths, placement_labels
 from swarmpy.manager.api.plan.writes import TrialWrites
+from swarmpy.manager.api.rollout_checks import update_warnings
 from swarmpy.manager.api.route_limits import check_deploy_routes
+from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.deploys.results import find_service
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, NODES, SECRETS, SERVICES, Table
@@ -124,10 +126,14 @@ class StackPlanner:
         others = [network.name for network in request.networks] + [external.name for external in request.external]
         check_deploy_names(self._stack, list(request.image_volumes), others)
         valid: dict[str, DesiredService] = {}
+        spellings = {name.casefold(): name for name in self._before}
         for desired in request.services:
             if (spec := desired.spec).labels.get(STACK_LABEL) != self._stack or is_helper(spec.name):
                 raise invalid(f"service {spec.name} has a reserved name, or lacks {STACK_LABEL}={self._stack}")
-            if problems := validate_service(spec):
+            if (other := spellings.setdefault(spec.name.casefold(), spec.name)) != spec.name:
+                message = f"its name differs from {other} only in case: choose another name"
+                self._report(Severity.ERROR, spec.name, [Problem("", message)])
+            elif problems := validate_service(spec):
                 self._report(Severity.ERROR, spec.name, problems)
             else:
                 valid[spec.name] = desired
@@ -255,7 +261,6 @@ class StackPlanner:
         planned = {}
         for service in self._services(dict.fromkeys((*self._requested, *request.image_volumes))):
             name, spec = service.name, self._admitted.get(service.name)
-            before = self._before[name].spec if name in self._before else None
             is_warned, view = name in self._written and name in declared, unfiltered(self._store.view())
             planned[name] = PlannedService(
                 None if spec == self._requested.get(name) else spec,
@@ -263,11 +268,16 @@ class StackPlanner:
                 bool(mounts_of(service.with_volumes(service.spec).task).written),
                 new.get(name),
                 is_behavior_new=new.get(name) != old[name] if name in old else is_data_added,
-                warnings=tuple(data_warnings(view, spec, before) if spec and is_warned else ()),
+                warnings=self._warnings(spec) if spec and is_warned else (),
                 data_image=image_of_earlier_data(view, spec) if spec else "",
             )
             await asyncio.sleep(0)
         return planned
+
+    def _warnings(self, spec: ServiceSpec) -> tuple[str, ...]:
+        view, service = self._store.view(), self._before.get(spec.name)
+        about_data = data_warnings(unfiltered(view), spec, service.spec if service else None)
+        return tuple(dict.fromkeys((*about_data, *update_warnings(service, spec), *service_warnings(view, spec))))
 
     async def _behaviors(self, *, is_planned: bool) -> dict[str, ServiceBehavior]:
         view = self._view if is_planned else self._store.overlay()

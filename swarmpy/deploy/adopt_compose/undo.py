@@ -15,8 +15,9 @@ from swarmpy.client.waiting import tasks_gone
 from swarmpy.compose.plan import STOP_MARGIN_S
 from swarmpy.deploy.adopt_compose.accepted_work import may_have_served
 from swarmpy.deploy.adopt_compose.start import FirstStep
-from swarmpy.deploy.data import list_stack_data, remove_data
-from swarmpy.deploy.networks import list_stack_networks, remove_networks
+from swarmpy.deploy.data import list_stack_data
+from swarmpy.deploy.networks import list_stack_networks
+from swarmpy.deploy.remove import remove_objects
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.model.deploys import adoption as model
@@ -93,8 +94,8 @@ class AdoptionUndo:
             lines.append(f"The new tasks' copy is kept; to delete it: swarmpy volume rm --node {node} {name}")
         try:
             await client.adoptions.remove(record)
-            await remove_networks(self._listener, client, await list_stack_networks(client, record.id))
-            await remove_data(self._listener, client, await list_stack_data(client, record.id))
+            networks = await list_stack_networks(client, record.id)
+            await remove_objects(self._listener, client, networks, await list_stack_data(client, record.id))
         except SwarmError as error:
             lines.append(f"The swarm still has a record of the attempt: {error.message}")
         return "\n".join(lines)

@@ -77,7 +77,7 @@ class PlannedService(Model, frozen=True):
         has_data: it writes to a mount, which may be one that the managers add.
         behavior: set if the request has the service in `image_volumes`, as are the next two.
         is_behavior_new: the behavior changes, or the service is new and the deploy adds data.
-        warnings: what the change means for its data. A deploy reports these when it makes the change.
+        warnings: those that a deploy reports when it changes the service.
         data_image: for a new service, the image with its tag that last ran on the data that it would mount.
     """
 

@@ -85,6 +85,26 @@ async def test_plan_has_a_row_for_each_service(project):
 
 
 @pytest.mark.parametrize(
+    ("server", "worker", "staying"),
+    [
+        (STATIC, "", {"server", "worker"}),
+        ("pull_policy: missing", "", {"server", "worker"}),
+        (STATIC, "pull_policy: always", set()),
+        (f"{STATIC}, pull_policy: missing", "pull_policy: always", {"server"}),
+    ],
+)
+async def test_services_with_one_tag_stay_on_their_image_together(project, server, worker, staying):
+    rows = await plan(project, server=f"image: app, {server}", worker=f"image: app, {worker}", web=WEB)
+    assert {name for name, row in rows.items() if "the image stays" in row["Update"]} == staying
+
+
+async def test_a_service_stays_on_its_image_with_one_that_is_not_chosen(project):
+    write(project, server=f"image: app, {STATIC}", worker="image: app")
+    await project.deploy()
+    assert "the image stays" in (await project.run("stack plan --resolve-image never shop worker")).err
+
+
+@pytest.mark.parametrize(
     ("keys", "part", "text"),
     [
         ("image: unreachable", "Data", "any VOLUME of its image"),

@@ -15,6 +15,7 @@ from swarmpy.model.spec.service_spec import Mount
 from swarmpy.model.states import MountType
 from tests.support.api import expect_error
 from tests.support.deployers import service_spec
+from tests.support.projects import write_files
 from tests.support.users import grant
 from tests.unit.swarmpy.cli.stack import test_bind_mounts
 from tests.unit.swarmpy.cli.stack.test_bind_mounts import PLAN
@@ -79,3 +80,44 @@ async def test_managers_that_cannot_plan_get_no_deploy(shop, monkeypatch):
 @pytest.mark.parametrize("data", [b"no zlib", zlib.compress(b"no plan")])
 async def test_a_damaged_request_is_refused(data):
     assert (await expect_error(check_stack(None, None, data, 0.0))).code is Code.INVALID_ARGUMENT
+
+
+async def test_a_plan_has_the_warnings_of_its_deploy(shop):
+    await prepare(shop)
+    text = "services: {web: {image: web, %s}}\nnetworks: {default: {%s}}"
+    write_files(shop.root, {"compose.yaml": text % ("", "")})
+    await shop.run()
+    changed = text % ("x-swarmpy: {routes: [{host: shop.example.com, port: 80}]}", "attachable: true")
+    write_files(shop.root, {"compose.yaml": changed})
+    planned, deployed = (
+        sorted(line for line in out.splitlines() if line.startswith("Warning"))
+        for out in (await shop.run(PLAN, status=2), await shop.run())
+    )
+    assert planned == deployed
+    assert "is left unchanged" in planned[0] and "ACME is off" in planned[1]
+
+
+async def test_a_name_that_differs_only_in_case_is_refused_before_any_change(project):
+    project.write("services: {web: {image: web}}")
+    await project.deploy()
+    project.write("services: {Web: {image: web}}")
+    revision = project.api.store.revision
+    assert "its name differs from shop_web only in case" in (await project.deploy("--prune shop", status=1)).err
+    assert project.api.store.revision == revision
+
+
+async def test_two_declarations_of_one_secret_must_be_equal(project):
+    text = "services: {web: {image: web, secrets: [a, b]}}\nsecrets: {a: {name: key, file: a}, b: {name: key, file: b}}"
+    project.write(text)
+    project.write("one", "a")
+    project.write("two", "b")
+    revision = project.api.store.revision
+    assert "has the name of secrets.a, but differs" in (await project.deploy(status=1)).err
+    assert project.api.store.revision == revision
+    project.write("one", "b")
+    assert (await project.deploy()).out.count("Creating secret key") == 1
+
+
+async def test_a_viewer_is_told_that_deploying_needs_the_deployer_role(project):
+    viewer = await project.api.user(grant("viewer", "shop"))
+    assert "needs the deployer role" in (await expect_error(viewer.services.plan(PlanRequest("shop")))).message
