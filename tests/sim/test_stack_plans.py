@@ -12,11 +12,12 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from swarmpy.errors import SwarmError
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DeployEventKind, DesiredService
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.deploys.stack_plan import PlanRequest, Severity
-from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, Placement, ServiceMode
+from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, Placement, ServiceMode, ServiceSpec
 from swarmpy.model.states import MountType, UpdateOrder, VolumeAffinity
 from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import NODE_NAMES, SimulatedCluster, simulated_cluster
@@ -29,6 +30,7 @@ from tests.sim.production.worker import Observer
 SEEDS = range(50) if os.environ.get("HYPOTHESIS_PROFILE") == "soak" else (0, 16, 149)
 """Seed 16 has readers of data that a pruned service has left. In 149, a writer returns to its earlier copy."""
 CHANGES = 4
+DATA_CHANGES = 8
 TAKEN_PORT = 9000
 
 
@@ -129,6 +131,50 @@ async def simulate(seed: int) -> None:
             await check_failover(
                 cluster, cells, rng.choice([node for name in cells for node in nodes_of(cluster, name)])
             )
+
+
+def random_data_user(rng: random.Random, short: str, number: int) -> ServiceSpec:
+    """Return a service whose changes often hide data, split a volume, or put spread replicas on one node."""
+    spec, volume = service(short, number).spec, rng.choice(["", "media", "media", "certs"])
+    mounts = (Mount(MountType.VOLUME, f"{APP}_{volume}", "/data", read_only=rng.random() < 0.2),) if volume else ()
+    placement = Placement(constraints=(f"node.id=={rng.choice(NODE_NAMES)}",) if rng.random() < 0.4 else ())
+    # Without a variable that tells them apart, a single write takes the second service for the first one, renamed.
+    container = replace(spec.task.container, mounts=mounts, env=(f"NAME={short}",))
+    task = replace(spec.task, placement=placement, container=container)
+    return replace(spec, labels={STACK_LABEL: APP}, task=task, mode=ServiceMode(replicas=1 + "ab".index(short)))
+
+
+async def simulate_data_changes(seed: int) -> list[str]:
+    """Plan changes of single services, write each as Docker's client would, and return the refusals.
+
+    A deploy's own writes leave the rules for data to the plan, so only such a write can be compared with it.
+    """
+    rng, specs, refusals = random.Random(seed), {}, []
+    async with simulated_cluster(Bystander()) as cluster:
+        await Releases(cluster).use_safe_defaults()
+        api = connect(cluster).services
+        for number in range(1, DATA_CHANGES + 1):
+            spec = random_data_user(rng, rng.choice("ab"), number)
+            planned = await plan(cluster, map(DesiredService, (specs | {spec.name: spec}).values()), ())
+            errors = [finding.message for finding in planned.findings if finding.severity <= Severity.ERROR]
+            try:
+                await (api.update(cluster.service(spec.name), spec) if spec.name in specs else api.create(spec))
+            except SwarmError as error:
+                assert error.message.endswith(tuple(errors)), (error.message, errors)
+                refusals.append(error.message)
+            else:
+                assert not errors
+                specs[spec.name] = spec
+                await cluster.wait(40)
+    return refusals
+
+
+@pytest.mark.parametrize(("seed", "expected"), [(0, "would move"), (17, "shares volume"), (2, "")])
+def test_a_plan_refuses_the_changes_to_data_that_a_write_refuses(seed: int, expected: str, monkeypatch) -> None:
+    """In seed 2, a service returns to its own copy of a volume that another service uses on another node."""
+    monkeypatch.setattr(asyncio, "to_thread", without_thread)
+    with asyncio.Runner(loop_factory=VirtualTimeLoop) as runner:
+        assert expected in "\n".join(runner.run(simulate_data_changes(seed)))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

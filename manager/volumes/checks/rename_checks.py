@@ -1,8 +1,8 @@
 """Checks that refuse a spec if data would be hidden (see `hidden_data.py`), split, get a second writer, or
 gather running replicas on one node.
 
-The checks look at one spec at a time, so they also cover `docker stack deploy`. Those in `renames.py` look at the whole
-stack file.
+The checks look at one spec at a time, so they also cover `docker stack deploy`. Those in `renames.py` and `sharing.py`
+look at the whole stack file.
 """
 
 from __future__ import annotations

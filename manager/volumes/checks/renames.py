@@ -20,6 +20,10 @@ from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.model.workload.service import Service
 
 _MOUNTS: Final = "task.container.mounts"
+_STAYS_DEPLOYED: Final = (
+    "stays deployed although the file no longer has it: if it was renamed, deploy with --prune, which stops it first; "
+    "if both are meant to run, keep both in the file"
+)
 
 
 def find_renames(
@@ -73,19 +77,11 @@ def _has_source(spec: ServiceSpec, mount: Mount) -> bool:
 
 
 def _second_copy(old: ServiceSpec) -> str:
-    return (
-        f"service {old.name} has the same image and may run at most one task, but stays deployed although the file no "
-        "longer has it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep "
-        "both in the file"
-    )
+    return f"service {old.name} has the same image and may run at most one task, but {_STAYS_DEPLOYED}"
 
 
 def _two_writers(old: ServiceSpec, mount: Mount) -> str:
-    return (
-        f"service {old.name} also writes to {source_label(mount.source)}, and stays deployed although the file no "
-        "longer has it: if it was renamed, deploy with --prune, which stops it first; if both are meant to run, keep "
-        "both in the file"
-    )
+    return f"service {old.name} also writes to {source_label(mount.source)}, and {_STAYS_DEPLOYED}"
 
 
 def _empty_start(old: ServiceSpec, mount: Mount) -> str:

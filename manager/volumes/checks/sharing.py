@@ -28,6 +28,7 @@ from swarmpy.model.storage.services.shared_volumes import (
     START_NODES_LABEL,
     SharingServices,
     are_nested,
+    can_run_on,
     covers,
     listed_in,
     peak_tasks,
@@ -78,7 +79,9 @@ async def read_sharing(
         claims = (data.claim for data in replica_data(view, service.spec) if data.waits)
         awaited[service.name] = [claim for claim in claims if claim.service == service.name.casefold()]
         await asyncio.sleep(0)
-    used = {source for source in sources if any(claim.has_data for claim in claims_by(view, "volume", source))}
+    used = {
+        source: {claim.node_id for claim in claims_by(view, "volume", source) if claim.has_data} for source in sources
+    }
     return StackSharing(old, new, writers, list(view.all(NODES)), tasks, awaited, directories, used, cpus, memory)
 
 
@@ -91,7 +94,7 @@ class StackSharing:
         writers: the services of other stacks that write to its volumes or paths.
         tasks, awaited_claims: by service name. The latter are its own claims to whose nodes its replicas return.
         directories: the bind mount sources that are on the nodes' own disks.
-        used_volumes: the volumes that have data already.
+        data_nodes: by source, the ids of the nodes that have its data already.
         reserved_nano_cpus, reserved_memory_bytes: by node id, what the services without shared data have reserved.
     """
 
@@ -102,7 +105,7 @@ class StackSharing:
     tasks: Mapping[str, Sequence[Task]]
     awaited_claims: Mapping[str, Sequence[VolumeClaim]]
     directories: Collection[str]
-    used_volumes: Collection[str]
+    data_nodes: Mapping[str, Collection[str]]
     reserved_nano_cpus: Counter[str]
     reserved_memory_bytes: Counter[str]
 
@@ -150,7 +153,7 @@ class StackSharing:
     def _split_volumes(self) -> Iterator[Finding]:
         """Refuse services that begin to share a volume although their constraints keep them apart.
 
-        Services that have used it already keep their copies, also after `stack rm`.
+        Services that have used it already keep their copies, also after `stack rm` or `service rm`.
         """
         deployed = {(spec.name, volume) for spec in self.before for volume in shareable_volumes(spec)}
         users = [(spec, volumes) for spec in self.after if (volumes := set(shareable_volumes(spec)))]
@@ -158,7 +161,9 @@ class StackSharing:
         for (other, other_volumes), (spec, volumes) in combinations(users, 2):
             for volume in split_volumes(spec, other, self.nodes) if volumes & other_volumes else ():
                 new = [user for user in (spec, other) if (user.name, volume) not in deployed]
-                if new and not (len(new) == 2 and volume in self.used_volumes):
+                with_data = [node for node in self.nodes if node.id in self.data_nodes[volume]]
+                has_copy = any(can_run_on(user, node) for user, node in product(new, with_data))
+                if new and not (has_copy or (len(new) == 2 and self.data_nodes[volume])):
                     partner = other if new[0] is spec else spec
                     problems.setdefault(new[0].name, split_volume_problem(volume, partner.name))
         return (Finding(Severity.ERROR, name, problem) for name, problem in problems.items())

@@ -142,7 +142,7 @@ class MountRecord:
         """Return why a replica may start without this mount's data if its node fails; None if it waits for the node.
 
         By default, a single replica waits, since it has the only copy. With more replicas, the data is assumed to be a
-        cache. Replicas and services that share a mount may also hold each other; see `placement/shared_volumes.py`.
+        cache. Replicas and services that share a mount may also hold each other; see `services/shared_volumes.py`.
 
         Args:
             service: the service's current spec; None if it has none.

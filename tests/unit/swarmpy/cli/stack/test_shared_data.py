@@ -272,3 +272,13 @@ async def test_the_advice_for_a_missing_database_file_mounts_a_directory(shop):
     shop.write("./data/app.db:/database/app.db")
     out = await shop.run(status=1)
     assert ":/database/app.db`" not in out and "create it" not in out and "/app.db." in out
+
+
+@pytest.mark.parametrize(("node", "status"), [("a", 1), ("b", 0)])
+async def test_a_service_may_return_to_its_own_copy_of_a_split_volume(shop, node, status):
+    await prepare(shop)
+    write(shop, pinned("web", "data:/data", "a"))
+    await shop.run()
+    await claim(shop, "shop_worker", "shop_data", node)
+    write(shop, pinned("web", "data:/data", "a"), pinned("worker", "data:/data", "b"))
+    assert ("keep them on different nodes" in await shop.run(status=status)) == bool(status)
