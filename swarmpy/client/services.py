@@ -15,7 +15,7 @@ from swarmpy.api.v1 import types_pb2 as types
 from swarmpy.client.call import PAGE_SIZE, Caller
 from swarmpy.client.selection import ServiceFilter
 from swarmpy.client.service_results import ListedService, Rebalanced, ServiceStatus, ServiceWriteResult, SpecCheck
-from swarmpy.errors import Code, Problem, precondition
+from swarmpy.errors import Code, Problem, SwarmError, precondition
 from swarmpy.model import features
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
@@ -24,6 +24,7 @@ from swarmpy.model.states import enum_name
 from swarmpy.model.workload.manual_scaling import check_manual_scaling
 from swarmpy.model.workload.service import RegistryAuth, Service, SourceRevision
 from swarmpy.rpc.convert import fill, from_proto, pack, unpack
+from swarmpy.rpc.user_port import MAX_USER_REQUEST_BYTES
 from swarmpy.util.retry import retry
 
 if TYPE_CHECKING:
@@ -438,7 +439,16 @@ class Services:
 
         stack = pb.CheckSpecRequest.StackRoutes(stack=request.stack)
         message = pb.CheckSpecRequest(routes=stack, plan=zlib.compress(pack(request), level=1))
-        response = await self._call(self._stub.CheckSpec, message, self._call.timeout_s + _PLAN_TIMEOUT_S)
+        try:
+            response = await self._call(self._stub.CheckSpec, message, self._call.timeout_s + _PLAN_TIMEOUT_S)
+        except SwarmError as error:
+            if error.code is not Code.RESOURCE_EXHAUSTED or message.ByteSize() <= MAX_USER_REQUEST_BYTES:
+                raise
+            raise SwarmError(
+                error.code,
+                f"stack {request.stack} exceeds the user port's {MAX_USER_REQUEST_BYTES >> 20} MiB, even compressed: "
+                "move large environment values and commands into configs, split the stack, or deploy it over SSH",
+            ) from error
         if not response.plan:  # COMPAT(0.11.0)
             raise precondition(
                 f"the swarm's managers run {features.LAST_RELEASE}, which cannot plan a stack for this client: deploy "

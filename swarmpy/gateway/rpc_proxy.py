@@ -20,7 +20,7 @@ from swarmpy.rpc.dial import SERVER, Options
 from swarmpy.rpc.policy import Users, policy_of
 from swarmpy.rpc.server import relay_requests
 from swarmpy.rpc.status import NODE_KEY, STALE_KEY, to_error
-from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER
+from swarmpy.rpc.user_port import AUTHORIZATION_KEY, BEARER, MAX_USER_REQUEST_BYTES
 from swarmpy.security.user_tokens import TOKEN_SCHEME, parse_user_token
 from swarmpy.util.aio.cancellation import race
 
@@ -31,7 +31,7 @@ SERVER_OPTIONS: Final[Options] = tuple(
     {
         **dict(SERVER),
         # These options limit how much a client can make the gateway buffer.
-        "grpc.max_receive_message_length": 8 * 1024 * 1024,
+        "grpc.max_receive_message_length": MAX_USER_REQUEST_BYTES,
         "grpc.http2.lookahead_bytes": 1024 * 1024,
         "grpc.max_concurrent_streams": 256,
     }.items()

@@ -8,6 +8,7 @@ import msgspec
 
 AUTHORIZATION_KEY: Final = "authorization"
 BEARER: Final = "Bearer "
+MAX_USER_REQUEST_BYTES: Final = 8 * 1024 * 1024
 HELLO_PROTOCOL: Final = "swarmpy-hello/1"
 """The ALPN protocol in which the server sends one `Hello` as a line of JSON, and closes the connection."""
 

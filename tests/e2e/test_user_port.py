@@ -17,8 +17,11 @@ from scripts.cluster import Cluster, command_line, until
 from swarmpy.client import Client
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.access.users import Grant, Role
+from swarmpy.model.deploys.stack_plan import PlanRequest
+from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.states import NodeRole
 from swarmpy.rpc.status import to_error
+from swarmpy.rpc.user_port import MAX_USER_REQUEST_BYTES
 from swarmpy.security import identity
 from swarmpy.security.names import role_name
 from swarmpy.util.addresses import CONTROL_PORT, USER_PORT
@@ -130,6 +133,13 @@ async def test_a_deploy_over_the_quota_changes_nothing(cluster, tmp_path):
     file.write_text(QUOTA_STACK.replace("  b:", "  c:"))
     assert "Removing service small_b" in (await remote(environ, deploy)).out
     await remote(environ, "stack rm small")
+
+
+async def test_a_plan_beyond_the_ports_limit_gets_the_fix(cluster):
+    secret = SecretSpec(name="big_key", data=os.urandom(MAX_USER_REQUEST_BYTES))
+    async with Client.connect_to(cluster.manager.address, await admin_token(cluster, "big")) as client:
+        with pytest.raises(SwarmError, match="exceeds the user port's 8 MiB, even compressed: move large"):
+            await client.services.plan(PlanRequest("big", secrets=(secret,)))
 
 
 async def test_a_failed_bundle_leaves_nothing(cluster, tmp_path):
