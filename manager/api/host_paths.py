@@ -33,7 +33,7 @@ from swarmpy.model.storage.services.shared_volumes import (
     gathering_mounts,
     listed_in,
 )
-from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.parsing.engine_paths import is_literal_path
 from swarmpy.parsing.mounts import written_directories
 
 _NODES_AT_ONCE: Final = 32
@@ -107,7 +107,7 @@ class PathLocator:
 
 def literal_paths(spec: ServiceSpec) -> set[str]:
     """Return a service's bind mount sources, except those that each node resolves itself."""
-    return {path for path in mounts_of(spec.task).binds if "{{" not in path and map_engine_path(path) is None}
+    return set(filter(is_literal_path, mounts_of(spec.task).binds))
 
 
 def placement_labels(

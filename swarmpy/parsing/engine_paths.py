@@ -21,3 +21,8 @@ def map_engine_path(source: str) -> str | None:
     if path == DOCKER_SOCKET:
         return NODE_DOCKER_SOCKET
     return posixpath.relpath(path, _DOCKER_DATA_DIR) if f"{path}/".startswith(f"{_DOCKER_DATA_DIR}/") else None
+
+
+def is_literal_path(source: str) -> bool:
+    """Return whether a mount's source is the same path on every node: no template, and none of Docker's own paths."""
+    return "{{" not in source and map_engine_path(source) is None

@@ -17,7 +17,7 @@ from swarmpy.model.states import MountType
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.volume import LOCAL, find_option_error
 from swarmpy.parsing.choices import parse_bool
-from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.parsing.engine_paths import is_literal_path
 from swarmpy.parsing.pairs import parse_labels
 
 _TYPES: Final = {"bind": MountType.BIND, "volume": MountType.VOLUME, "tmpfs": MountType.TMPFS}
@@ -236,5 +236,4 @@ def _check_target(target: str, text: str) -> None:
 
 def written_directories(task: TaskSpec) -> list[str]:
     """Return the nodes' paths in which a task may keep data, apart from those that each node resolves itself."""
-    paths = (record.path for record in mounts_of(task).backed_up if record.path)
-    return [path for path in paths if "{{" not in path and not map_engine_path(path)]
+    return [record.path for record in mounts_of(task).backed_up if record.path and is_literal_path(record.path)]

@@ -234,8 +234,10 @@ async def apply_adoption(
     for path in adoption.paths:
         if path.volume in sources and path.is_copied and not request.quiet:
             name = printable(path.key or path.node_path)
+            remedy = "" if path.subpath else "; to send a file from there, mount it on top with `:ro`"
             listener.warn(
-                f"Note: the adopted volume {path.volume} is mounted instead of {name}, so edits there have no effect"
+                f"Note: the adopted volume {path.volume} is mounted instead of {name}, so edits there have no "
+                f"effect{remedy}"
             )
     whole = [with_volumes(service, adoption.paths, directory) for service in request.whole]
     desired = on_node(with_images(replace(desired, services=services), images), adoption.node_id, _needs_common_node)

@@ -17,7 +17,7 @@ from swarmpy.model.storage.image_volumes import volume_name
 from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.model.storage.services.shared_volumes import can_run_on
-from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.parsing.engine_paths import is_literal_path
 
 if TYPE_CHECKING:
     from swarmpy.client import Client
@@ -49,7 +49,7 @@ def docker_names(volume: str, stack: str, projects: Sequence[str]) -> tuple[str,
 def _written_path(record: MountRecord) -> str:
     """Return the node's path that a mount writes to, directly or through a volume's `device`; empty if none."""
     path = record.mount.driver_options.get("device", "") if record.is_node_volume else record.path
-    is_literal = path.startswith("/") and "{{" not in path and map_engine_path(path) is None
+    is_literal = path.startswith("/") and is_literal_path(path)
     return normalize_path(path) if is_literal and not record.mount.read_only else ""
 
 

@@ -36,7 +36,7 @@ from swarmpy.model.storage.services.colocation import eligible_nodes
 from swarmpy.model.validate.names import MAX_DATA_NAME
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
-from swarmpy.parsing.engine_paths import map_engine_path
+from swarmpy.parsing.engine_paths import is_literal_path
 
 _PART_LENGTH: Final = len(".64-999")
 _MAX_NAMES: Final = 3
@@ -84,8 +84,7 @@ def bind_mounts(service: StackService) -> Iterator[BindMount]:
     """Yield a service's bind mounts, except those that each node resolves itself: templates and Docker's own paths."""
     assert service.node is not None, "everything in a converted stack has its node"
     for number, mount in enumerate(service.spec.task.container.mounts):
-        is_literal = "{{" not in mount.source + mount.target and map_engine_path(mount.source) is None
-        if mount.type is MountType.BIND and is_literal:
+        if mount.type is MountType.BIND and is_literal_path(mount.source) and "{{" not in mount.target:
             key = service.source_keys[f"task.container.mounts[{number}]"]
             yield BindMount(service, mount, key, node_at(service.node, key))
 
@@ -189,7 +188,7 @@ def decide_project_path(
         fix = "deploy again when it responds, or when `swarmpy node ls` shows it as down"
         return MountDecision(error=f"cannot tell whether {bind.source} is on {census.failed[0]}: {fix}")
     if not census.lacking:
-        cause = f"{abbreviate(census.unknown)} cannot be asked for it"
+        cause = f"{abbreviate(census.unknown)} cannot be asked for it" if nodes else "the swarm has no node"
         return MountDecision(warning=f"is not sent, since {cause}: the tasks need {bind.source} on their nodes")
     return _replace_mount(bind, deployed)
 

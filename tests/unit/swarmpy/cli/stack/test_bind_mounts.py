@@ -377,3 +377,9 @@ async def test_an_update_by_a_docker_client_keeps_the_files(shop):
         del secret["ArchivePart"], secret["SecretVersion"]
     body = JsonObject(document)
     assert preserve_extension_fields(parse_service_request(body), before, body).task == before.task
+
+
+async def test_a_swarm_without_nodes_keeps_a_bind_mount(project):
+    project.write("one", "site.conf")
+    project.write("services: {web: {image: web, volumes: ['./site.conf:/a:ro']}}")
+    assert "is not sent, since the swarm has no node" in (await project.deploy()).err

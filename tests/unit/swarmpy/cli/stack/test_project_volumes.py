@@ -266,3 +266,16 @@ async def test_the_last_of_two_mounts_at_one_target_counts(shop):
         "one:/d", "two:/d/", others=VOLUMES
     )
     assert shop.binds() == ["shop_two"]
+
+
+@pytest.mark.parametrize(("subpath", "has_remedy"), [("", True), ("data", False)])
+async def test_the_note_for_an_adopted_directory_says_how_to_send_a_file(shop, subpath, has_remedy):
+    paths = (AdoptedPath("./data", "/srv/shop/data", DATA, subpath, is_copied=True),)
+    await put(shop.api.store, ADOPTIONS, Adoption("shop", "shop", "a", paths=paths, copied_at=1.0))
+    shop.api.surveys["a"] = NodeSurvey(projects={"shop": ProjectSummary()})
+    write_files(shop.root, {"data/app.conf": "edited"})
+    out = await shop.deploy("./data:/d")
+    assert "edits there have no effect" in out and ("mount it on top with `:ro`" in out) == has_remedy
+    if has_remedy:
+        await shop.deploy("./data:/d", "./data/app.conf:/d/app.conf:ro")
+        assert (shop.mounts(), shop.files()) == ({"/d": DATA}, {"/d/app.conf": b"edited"})
