@@ -136,7 +136,8 @@ async def simulate(seed: int) -> None:
 def random_data_user(rng: random.Random, short: str, number: int) -> ServiceSpec:
     """Return a service whose changes often hide data, split a volume, or put spread replicas on one node."""
     spec, volume = service(short, number).spec, rng.choice(["", "media", "media", "certs"])
-    mounts = (Mount(MountType.VOLUME, f"{APP}_{volume}", "/data", read_only=rng.random() < 0.2),) if volume else ()
+    mount = Mount(MountType.VOLUME, f"{APP}_{volume}", "/data", labels={STACK_LABEL: APP})
+    mounts = (replace(mount, read_only=rng.random() < 0.2),) if volume else ()
     placement = Placement(constraints=(f"node.id=={rng.choice(NODE_NAMES)}",) if rng.random() < 0.4 else ())
     # Without a variable that tells them apart, a single write takes the second service for the first one, renamed.
     container = replace(spec.task.container, mounts=mounts, env=(f"NAME={short}",))
@@ -169,7 +170,9 @@ async def simulate_data_changes(seed: int) -> list[str]:
     return refusals
 
 
-@pytest.mark.parametrize(("seed", "expected"), [(0, "would move"), (17, "shares volume"), (2, "")])
+@pytest.mark.parametrize(
+    ("seed", "expected"), [(0, "would move"), (22, "shares volume"), (8, "would start with"), (2, "")]
+)
 def test_a_plan_refuses_the_changes_to_data_that_a_write_refuses(seed: int, expected: str, monkeypatch) -> None:
     """In seed 2, a service returns to its own copy of a volume that another service uses on another node."""
     monkeypatch.setattr(asyncio, "to_thread", without_thread)
