@@ -137,7 +137,7 @@ def _routers(specs: Sequence[ServiceSpec]) -> Iterator[_Router]:
     flags: dict[str, str] = {}  # Traefik's own settings, if it is in the stack
     for container in (spec.task.container for spec in specs):
         words = (*container.args, *(re.sub("^TRAEFIK_", "--", entry).replace("_", ".") for entry in container.env))
-        flags |= re.findall(r"(?m)--([^\s=]+)[=\s](?!--)(.+?)(?= --|$)", "\n".join(words).lower())
+        flags |= re.findall(r"(?<!\S)--([^\s=]+)[=\s](?!--)(.+)", "\n".join(words).lower().replace(" --", "\n--"))
     default = "false" if any(key.endswith(".exposedbydefault") and flags[key] not in TRUE for key in flags) else "true"
     labeled = [(spec, {k.lower(): v for k, v in (spec.task.container.labels | spec.labels).items()}) for spec in specs]
     labeled = [(spec, labels) for spec, labels in labeled if labels.get("traefik.enable", default).lower() in TRUE]
@@ -159,7 +159,7 @@ def _routers(specs: Sequence[ServiceSpec]) -> Iterator[_Router]:
 def _alternatives(name: str, spec: ServiceSpec, settings: Settings) -> Iterator[_Router]:
     """Yield a router without options for each host and path of its rule."""
     text, priority = settings.get("rule", ""), re.fullmatch(r"-?[1-9][0-9]{0,18}", settings.get("priority", ""))
-    rule = re.sub(r"\s*([(),&|])\s*", r"\1", text.strip().replace('"', "`"))
+    rule = re.sub(r" ?([(),&|]) ?", r"\1", " ".join(text.replace('"', "`").split()))
     matches = [_MATCHERS.match(part) for part in _CONDITION_GROUP.sub("&&", rule).split("||")]
     is_exact = all(match and match[0] == match.string for match in matches)
     places = [(host, match[2] or "/") for match in filter(None, matches) for host in re.findall(r"[^`,]+", match[1])]

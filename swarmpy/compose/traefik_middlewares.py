@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.networking.route_options import RATE_PERIODS_S, ForwardAuthSpec, RateLimitSpec, RedirectSpec
+from swarmpy.model.spec.pattern import MAX_CHARACTERS
 from swarmpy.parsing.routes import RouteFields
 from swarmpy.util import units
 
@@ -97,7 +98,7 @@ def _add(result: Translation, name: str, kind: str, settings: Settings) -> None:
     if kind not in _KINDS:
         raise invalid("has no equivalent, and may restrict access")
     convert, known = _KINDS[kind]
-    if unknown := next((key for key in settings if not re.match(known, key)), None):
+    if unknown := next((key for key in settings if not known.match(key)), None):
         raise invalid(f"has the setting {unknown}, without which a route may admit more")
     before, fields = result.route, convert(result, name, settings)
     if any(getattr(before, key) for key in fields.keys() & {*GUARDS, "strip_prefix"}):
@@ -187,16 +188,18 @@ def _redirect_scheme(result: Translation, name: str, settings: Settings) -> Rout
 
 def _redirect(result: Translation, name: str, settings: Settings) -> RouteFields:
     """Return the redirect of a whole host. One for some paths would let other spellings pass, such as `//admin`."""
+    import re2  # Traefik's syntax, in linear time
+
     pattern, replacement, host = settings.get("regex", ""), settings.get("replacement", ""), result.route.host
 
     def target(url: str) -> str:
-        if (match := re.match(pattern, url)) is None:
+        if (match := re2.match(pattern, url)) is None:
             return url
         groups = {str(number): text for number, text in enumerate((match[0], *match.groups("")))}
         return re.sub(r"\$(\w+|\{\w+\})", lambda reference: groups.get(reference[1].strip("{}"), ""), replacement)
 
     secure, plain = f"https://{host}/*", f"http://{host}/*"  # `*` stands for any path, here as in a route's redirect
-    is_whole = _WHOLE_HOST_PATTERN.fullmatch(pattern) and "$$" not in replacement
+    is_whole = len(pattern) <= MAX_CHARACTERS and _WHOLE_HOST_PATTERN.fullmatch(pattern) and "$$" not in replacement
     if is_whole and (target(secure) == secure or (result.scheme == "http" and target(plain) == plain)):
         result.redirects_http |= target(plain) != plain
         return {}
@@ -207,16 +210,19 @@ def _redirect(result: Translation, name: str, settings: Settings) -> RouteFields
     return {"redirects": (RedirectSpec("/*", target(secure), status),)}
 
 
-_KINDS: Final[Mapping[str, tuple[Callable[[Translation, str, Settings], RouteFields], str]]] = {
-    "basicauth": (_basic_auth, "users|realm|removeheader"),
-    "compress": (lambda *_: {"compress": True}, ""),
-    "forwardauth": (_forward_auth, r"address|authresponseheaders\b|trustforward|maxresponse|addauth|preservelocation"),
-    "headers": (_headers, "(?!allowedhosts|sslforcehost)"),
-    "ipallowlist": (_allow, "sourcerange"),
-    "ipwhitelist": (_allow, "sourcerange"),
-    "ratelimit": (_rate_limit, "average|burst|period"),
-    "redirectregex": (_redirect, "regex|replacement|permanent"),
-    "redirectscheme": (_redirect_scheme, "scheme|port|permanent"),
-    "stripprefix": (_strip_prefix, "prefixes|forceslash"),
+_KINDS: Final[Mapping[str, tuple[Callable[[Translation, str, Settings], RouteFields], re.Pattern[str]]]] = {
+    "basicauth": (_basic_auth, re.compile("users|realm|removeheader")),
+    "compress": (lambda *_: {"compress": True}, re.compile("")),
+    "forwardauth": (
+        _forward_auth,
+        re.compile(r"address|authresponseheaders\b|trustforward|maxresponse|addauth|preservelocation"),
+    ),
+    "headers": (_headers, re.compile("(?!allowedhosts|sslforcehost)")),
+    "ipallowlist": (_allow, re.compile("sourcerange")),
+    "ipwhitelist": (_allow, re.compile("sourcerange")),
+    "ratelimit": (_rate_limit, re.compile("average|burst|period")),
+    "redirectregex": (_redirect, re.compile("regex|replacement|permanent")),
+    "redirectscheme": (_redirect_scheme, re.compile("scheme|port|permanent")),
+    "stripprefix": (_strip_prefix, re.compile("prefixes|forceslash")),
 }
 """Each kind's translation, and a pattern for the start of its known settings. Anything else may restrict access."""
