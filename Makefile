@@ -51,10 +51,10 @@ OTHER_PARTS := slow rest rest-timed
 PYTEST := $(BIN)/python -m pytest -q --dist loadfile --no-loadscope-reorder
 run_parts = $(MAKE) --no-print-directory --jobs 1 --keep-going $(if $(TESTS),given-tests,$(addprefix part/,$(1)))
 
-test: $(STAMP) ## Run the unit, property and simulation tests and an end-to-end test of each capability, or all in TESTS="PATH..."
+test: $(STAMP) ## Run the unit tests, the main simulations and an end-to-end test of each capability, or all in TESTS="PATH..."
 	+@$(call run_parts,$(QUICK_PARTS))
 
-test-rest: $(STAMP) ## Run the slowest simulations and the end-to-end tests that `make test` leaves out
+test-rest: $(STAMP) ## Run the simulations, properties and end-to-end tests that `make test` leaves out
 	+@$(call run_parts,$(OTHER_PARTS))
 
 test-all: $(STAMP) ## Run all tests, JOBS=6 at a time (each part's last line lists what its skipped tests need)

@@ -13,7 +13,7 @@ import pytest
 
 from scripts.cluster import ROOT
 from tests.support import durations
-from tests.support.parts import E2E, PARTS, QUICK, SLOW, TIMED, part_of
+from tests.support.parts import E2E, PARTS, QUICK, QUICK_SIMULATIONS, TIMED, part_of
 
 CONFTEST = """
 from tests.support.parts_plugin import PartsPlugin, add_part_option as pytest_addoption
@@ -22,7 +22,7 @@ def pytest_configure(config):
     config.pluginmanager.register(PartsPlugin(config))
 """
 PASSING = "def test_it(): ...\n"
-LISTED = {E2E + name for name in TIMED.union(*QUICK.values())} | SLOW
+LISTED = {E2E + name for name in TIMED.union(*QUICK.values())} | QUICK_SIMULATIONS
 
 
 def write_suite(root: Path, modules: Iterable[str]) -> None:
@@ -50,7 +50,7 @@ def parts_of_targets(*arguments: str) -> list[str]:
 
 
 def test_the_parts_are_disjoint_and_complete(tmp_path: Path) -> None:
-    unlisted = {"tests/test_a.py", "tests/new/test_b.py", "tests/e2e/test_c.py", "tests/e2e/new/test_d.py"}
+    unlisted = {"tests/test_a.py", "tests/sim/test_b.py", "tests/e2e/test_c.py", "tests/e2e/new/test_d.py"}
     write_suite(tmp_path, LISTED | unlisted)
     passed = {part: run_pytest(tmp_path, "--part", part) for part in PARTS}
     assert all(passed.values())

@@ -2,7 +2,7 @@
 
 `make test` runs the parts `in-process`, `quick` and `quick-timed`; `make test-rest` runs `slow`, `rest` and
 `rest-timed`. A module is never split, because its tests may share a swarm. A module that is not listed is in `rest` if
-it is an end-to-end module, and otherwise in `in-process`.
+it is an end-to-end module, in `slow` if it is a simulation or a property, and otherwise in `in-process`.
 """
 
 from __future__ import annotations
@@ -12,21 +12,17 @@ from typing import Final
 E2E: Final = "tests/e2e/"
 PARTS: Final = ("in-process", "quick", "quick-timed", "slow", "rest", "rest-timed")
 
-SLOW: Final = frozenset(
+SLOW_DIRECTORIES: Final = ("tests/properties/", "tests/sim/")
+QUICK_SIMULATIONS: Final = frozenset(
     {
-        "tests/properties/test_orchestrator.py",
-        "tests/sim/test_collisions.py",
-        "tests/sim/test_companions.py",
-        "tests/sim/test_production.py",
-        "tests/sim/test_program_faults.py",
-        "tests/sim/test_reboots.py",
-        "tests/sim/test_restores.py",
-        "tests/sim/test_transfers.py",
-        "tests/test_portability.py",
-        "tests/unit/worker/volume/test_huge_directories.py",
+        "tests/sim/test_leader_deploys.py",
+        "tests/sim/test_raft.py",
+        "tests/sim/test_regression_seeds.py",
+        "tests/sim/test_stack_plans.py",
+        "tests/sim/test_updates.py",
     }
 )
-"""The slowest in-process modules. `make test` keeps those of deploys, updates and Raft, and the regression seeds."""
+"""The modules of `SLOW_DIRECTORIES` that `make test` runs: the regression seeds, and those of the main job."""
 
 QUICK: Final = {
     "Deploys": ("test_stack_releases.py", "test_swarm_images.py"),
@@ -91,7 +87,7 @@ TIMED: Final = frozenset(
 def part_of(module: str) -> str:
     """Return the part of a test module, given its path from the top of the checkout."""
     if not module.startswith(E2E):
-        return "slow" if module in SLOW else "in-process"
+        return "slow" if module.startswith(SLOW_DIRECTORIES) and module not in QUICK_SIMULATIONS else "in-process"
     name = module.removeprefix(E2E)
     part = "quick" if any(name in names for names in QUICK.values()) else "rest"
     return f"{part}-timed" if name in TIMED else part

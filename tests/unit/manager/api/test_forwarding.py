@@ -294,7 +294,8 @@ async def test_logs_come_from_the_leader(pair: Pair) -> None:
     assert answers == ["m2"]
 
 
-async def test_a_leader_that_cannot_commit_does_not_claim_that_there_are_no_issues(pair: Pair) -> None:
+async def test_a_leader_that_cannot_commit_does_not_claim_that_there_are_no_issues(pair: Pair, monkeypatch) -> None:
+    monkeypatch.setattr("swarmpy.manager.api.forwarding.DEADLINE_MARGIN_S", DEADLINE_S - 1.0)
     pair.elect(pair.m1)
     pair.m1.consensus.quorum = False
     with pytest.raises(grpc.RpcError) as raised:
