@@ -197,7 +197,8 @@ async def _has_what_level_8_added(cluster: Cluster, node: Node, stored) -> None:
     assert (row.data_addr, row.description.mesh.public_key) == (before["data_addr"], before["mesh"]["public_key"])
     await wait_for_tasks(cluster, "shop_web", 1)  # from a swarm image
     assert "last words" in (await node.cli("service", "logs", "talker")).out  # a removed service
-    await node.cli("volume", "restore", "--as", "again", "--node", node.name, "ledger")
+    # restic runs at low priority, so it gets little CPU time beside the other modules.
+    await node.cli("volume", "restore", "--as", "again", "--node", node.name, "ledger", timeout_s=240.0)
     restored = Path((await node.client.volumes.get("again")).mountpoint, "saved")
     assert await asyncio.to_thread(restored.read_text) == BACKED_UP
 
