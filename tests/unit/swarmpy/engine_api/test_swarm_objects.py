@@ -398,6 +398,6 @@ async def test_inspect_of_a_service_without_virtual_ips_reads_no_networks(
     api: Api, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service_id = await make_web(api)
-    monkeypatch.delattr(Networks, "list")
+    monkeypatch.setattr(Networks, "list", None)  # deleting it would change the order of the generated reference
     status, document = await api("GET /services/web")
     assert (status, document["ID"]) == (200, service_id)
