@@ -112,7 +112,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
 
     async def _check_backups_exist(self, stack: str, point: RestorePoint) -> None:
         for backup in point.backups:
-            view, what = self._store.view(), f"backup {backup.point.short_id} of volume {backup.volume}"
+            view, what = self._store.view(), f"backup {backup.point.short_id} of {backup.label}"
             if (target := view.get(BACKUP_TARGETS, backup.target_id)) is None:
                 raise precondition(
                     f"the backup target that holds {what} was removed: add the target again, then "

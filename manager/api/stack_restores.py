@@ -13,12 +13,13 @@ from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy
 from swarmpy.manager.api.removed_services import check_removed_services
 from swarmpy.manager.api.restorable import check_restorable
+from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.deploys.ordering import begin_deploy, supersede_running
 from swarmpy.manager.policy.history import kept_versions, spec_to_restore
 from swarmpy.manager.policy.restore_points import latest_point, stack_deploys
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.policy.undo import has_run_once
-from swarmpy.manager.store.tables import SERVICES, STAGED_SERVICES
+from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_users import DataUsers, stack_services
@@ -64,6 +65,28 @@ def _deployed_versions(view: StoreView, stack: str, point: RestorePoint) -> set[
     return versions
 
 
+def _restorable_part(view: StoreView, point: RestorePoint) -> RestorePoint:
+    """Return a restore point without the backups that need no restore, or have no place to go.
+
+    A directory returns with the one around it, if both were saved together. The copy that a global service had on a
+    lost node is of no use on another node, which has its own.
+    """
+    backups, omitted = [], list(point.omitted)
+    for backup in point.backups:
+        status, owner = view.get(BACKUPS, backup.volume), view.get(SERVICES, backup.service_id)
+        is_global = owner is not None and owner.spec.mode.kind.is_global
+        if status is not None and is_global and all(map(is_lost, view.find(NODES, "name", status.node))):
+            omitted.append(status.name)
+        elif not any(_contains(other, backup) for other in point.backups):
+            backups.append(backup)
+    return replace(point, backups=tuple(backups), omitted=tuple(omitted))
+
+
+def _contains(outer: RestoredBackup, inner: RestoredBackup) -> bool:
+    is_inside = bool(outer.directory) and inner.directory.startswith(f"{outer.directory}/")
+    return is_inside and outer.point.run == inner.point.run and not (outer.point.is_stream or inner.point.is_stream)
+
+
 class StackRestore:
     """Plans and starts the rollback of a stack to a restore point. The constructor raises if that is not possible.
 
@@ -72,6 +95,7 @@ class StackRestore:
     """
 
     def __init__(self, view: StoreView, stack: str, point: RestorePoint, *, force: bool) -> None:
+        point = _restorable_part(view, point)
         self._view, self._stack, self._point = view, stack, point
         self._saved = {saved.name: saved for saved in point.services}
         self._users = DataUsers(view, point.services)
@@ -155,7 +179,7 @@ class StackRestore:
     def _owner(self, backup: RestoredBackup) -> Service:
         if (service := self._view.get(SERVICES, backup.service_id)) is None:
             raise precondition(
-                f"the service that had volume {backup.volume} was removed, and a rollback cannot recreate it: deploy "
+                f"the service that had {backup.label} was removed, and a rollback cannot recreate it: deploy "
                 "the earlier files, and run "
                 f"`swarmpy volume restore --backup {backup.point.short_id} {backup.volume}`"
             )

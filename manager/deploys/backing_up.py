@@ -12,7 +12,7 @@ succeeded may have damaged the data already, so the deploys that follow it keep 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 
 from msgspec.structs import replace
@@ -128,8 +128,8 @@ def _back_up(state: DeployState, owners: Sequence[Service], point: RestorePoint,
             events.append(DeployEvent(DeployEventKind.WARNING, covered.service_name, note=note))
             continue
         if has_ended and status.backup.ended_at and not status.backup.error and status.latest is not None:
-            if not status.source:  # a directory or a node's copy is restored only on request
-                backups.append(RestoredBackup(volume, covered.target.id, status.latest, service_id=covered.service.id))
+            backup = RestoredBackup(volume, covered.target.id, status.latest, service_id=covered.service.id)
+            backups.append(replace(backup, directory=status.directory))
             note = f"backup {status.latest.short_id} in {status.target} ({human_bytes(status.latest.size_bytes)})"
             events.append(DeployEvent(DeployEventKind.BACKED_UP, status.name, note=note))
             continue
@@ -149,7 +149,10 @@ def _back_up(state: DeployState, owners: Sequence[Service], point: RestorePoint,
         return _wait_for_scaled_away(state) or partial(_request, state.deploy, requests, state.now_s)
     if waits:
         return state.waiting(waits[0], blocks_detach=True)
-    point = replace(point, backups=tuple(backups), omitted=tuple(_omitted(state, owners, backups)))
+    unsaved = volumes.keys() - {backup.volume for backup in backups}
+    saved = _sources(volumes, volumes) - _sources(unsaved, volumes)
+    omitted = (name for name in _written_sources(state, owners) if name not in saved)
+    point = replace(point, backups=tuple(backups), omitted=tuple(omitted))
     deploy = _with_point(state, point, retried, events, volumes)
     return with_run(deploy, complete_dumps=_complete_dumps(state, point, volumes))
 
@@ -225,15 +228,20 @@ def _is_by_admin(view: StoreView, deploy: StackDeploy) -> bool:
     return False
 
 
-def _omitted(state: DeployState, owners: Sequence[Service], backups: Sequence[RestoredBackup]) -> Iterator[str]:
-    saved, seen = {backup.volume for backup in backups}, set[str]()
+def _sources(names: Iterable[str], volumes: Mapping[str, BackupSubject]) -> set[str]:
+    """Return the volumes and paths that the backups with these names stand for."""
+    claims = (volumes[name].claim for name in names if name in volumes)
+    return {claim.source for claim in claims if claim}
+
+
+def _written_sources(state: DeployState, owners: Sequence[Service]) -> list[str]:
+    """Return the volumes and paths that some services write to, each once."""
+    names: list[str] = []
     for service in owners:
         in_use = data_in_use(state.view, service)
         for record in service.mounts.written:
-            sources = [claim.source for claim, used in in_use.items() if used.source == record.source]
-            names = dict.fromkeys(sources or [record.source])  # replicas may share a volume
-            yield from (name for name in names if name not in saved and name not in seen)
-            seen.update(names)
+            names += [claim.source for claim, used in in_use.items() if used.source == record.source] or [record.source]
+    return list(dict.fromkeys(names))
 
 
 def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
@@ -247,7 +255,7 @@ def _exposed_data(state: DeployState, point: RestorePoint) -> list[str]:
     for service in stack_services(state.view, state.deploy.stack):
         is_exposed = service.name in point.updated or (service.name in needed and find_engine(service.spec) is not None)
         (owners if is_exposed else others).append(service)
-    own = set(_omitted(state, owners, ())).difference(_omitted(state, others, ()))
+    own = set(_written_sources(state, owners)).difference(_written_sources(state, others))
     return [name for name in point.omitted if name in own]
 
 
@@ -259,7 +267,7 @@ def _with_point(
     volumes: Mapping[str, BackupSubject],
 ) -> StackDeploy:
     notes = []
-    saved = {covered.claim.source for covered in volumes.values() if covered.claim}
+    saved = _sources(volumes, volumes)
     if unprotected := [name for name in _exposed_data(state, point) if name not in saved]:
         notes.append(
             f"the new image of {', '.join(point.updated)} may migrate data that has no backup: "
@@ -267,18 +275,20 @@ def _with_point(
         )
     if retried is not None:
         notes.append(f"a rollback with data returns to before deploy {retried.deploy_number}, the first attempt")
-        point = _merged(retried, point)
+        point = _merged(retried, point, volumes)
     warnings = (DeployEvent(DeployEventKind.WARNING, "", note=note[:MAX_MESSAGE_LENGTH]) for note in notes)
     deploy = with_events(state.deploy, state.now_s, *events, *warnings)
     return with_run(deploy, restore_point=point if point.backups else None, is_backed_up=True, backup_requests=())
 
 
-def _merged(first: RestorePoint, later: RestorePoint) -> RestorePoint:
+def _merged(first: RestorePoint, later: RestorePoint, volumes: Mapping[str, BackupSubject]) -> RestorePoint:
     """Return the first attempt's restore point, plus the services and volumes that only the later attempt covers."""
-    known = {*(backup.volume for backup in first.backups), *first.omitted}
+    names = [backup.volume for backup in first.backups]
+    known = {*names, *_sources(names, volumes), *first.omitted}
+    added = (backup for backup in later.backups if known.isdisjoint(_sources([backup.volume], volumes)))
     return replace(
         first,
         updated=tuple(dict.fromkeys((*first.updated, *later.updated))),
-        backups=(*first.backups, *(backup for backup in later.backups if backup.volume not in known)),
+        backups=(*first.backups, *added),
         omitted=(*first.omitted, *(name for name in later.omitted if name not in known)),
     )

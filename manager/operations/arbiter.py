@@ -43,6 +43,7 @@ class Hold:
     Attributes:
         members: the ids of the services of which it stops or pauses a member (a replica with its own volume).
         sources: the volumes whose backups it reads.
+        deploy_id: the rollback with data that it is part of, whose restores of several nodes' copies run together.
     """
 
     operation: Operation
@@ -51,6 +52,7 @@ class Hold:
     volumes: frozenset[str] = frozenset()
     members: frozenset[str] = frozenset()
     sources: frozenset[str] = frozenset()
+    deploy_id: str = ""
 
     @property
     def kind(self) -> OperationKind:
@@ -168,7 +170,7 @@ def refuser(hold: Hold, holds: Iterable[Hold]) -> Hold | None:
 def _conflict(hold: Hold, other: Hold) -> Conflict | None:
     conflict = CONFLICTS.get((hold.kind, other.kind))
     is_same = (hold.kind, hold.operation.object_id) == (other.kind, other.operation.object_id)
-    if conflict is None or is_same or other.stage > conflict.up_to:
+    if conflict is None or is_same or hold.deploy_id == other.deploy_id != "" or other.stage > conflict.up_to:
         return None
     if conflict.only_older and other.operation.since > hold.operation.since:
         return None

@@ -220,14 +220,14 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     if transfer.step is not TransferStep.COPYING:
         # A failing swap does not block a restart of its node: the restart may fix it, and the swap then continues.
         held = frozenset() if is_swap_failing else nodes
-        return Activity(Hold(operation, Stage.COMMITTED, held, volumes, sources=sources))
+        return Activity(Hold(operation, Stage.COMMITTED, held, volumes, sources=sources, deploy_id=transfer.deploy_id))
     users = (user.task for user in volume_users(view, volumes) if user.task.is_wanted and not user.task.iteration)
     stops = [task for task in users if task.node_id in ("", transfer.node_id, transfer.old_node_id)]
     if transfer.deploy_id:
         stops = []  # the rollback of a stack stops its services itself
     is_repair = not is_move or (bool(stops) and not any(task.is_endpoint for task in stops))
     stage = Stage.REPAIR if is_repair else Stage.QUEUED
-    hold = Hold(operation, stage, nodes, volumes, _member_services(view, stops), sources)
+    hold = Hold(operation, stage, nodes, volumes, _member_services(view, stops), sources, transfer.deploy_id)
     return Activity(hold, stops=stops, request=StopRequest(at=transfer.created_at))
 
 

@@ -25,11 +25,13 @@ from tests.sim import test_transfers
 from tests.sim.production.model import ADMIN, DATABASE
 from tests.sim.production.stack_releases import APP, Releases, service
 from tests.sim.production.terminal import connect, run_command
+from tests.sim.production.worker import LOCAL_DISK
 from tests.sim.test_backups import BY_HAND, DUMP, BackupWorld
 from tests.support.store import put
 
 SUCCEEDED, FAILED = DeployResult.SUCCEEDED, DeployResult.FAILED
 DATA, FILES = "app_data", "app_files"
+GLOBAL = ServiceMode(kind=ModeKind.GLOBAL)
 ready_made = partial(service, is_built=False)
 # The default ids count upward, so two transfers would have the same short id.
 scenario = partial(test_transfers.scenario, world_type=BackupWorld, new_random_bytes=lambda: random.Random(0).randbytes)
@@ -501,3 +503,45 @@ async def test_a_failed_backup_says_that_a_corrected_dump_command_needs_its_own_
     assert (await app.deploy(db(backup=corrected), wiki(2))).result is FAILED
     assert "deployed backup settings of app_db: deploy the new ones without any new image" in app.latest.message
     assert (await app.deploy(db(backup=corrected), wiki(1))).result is SUCCEEDED
+
+
+def in_directories(desired, *names):
+    mounts = (Mount(type=MountType.BIND, source=f"{LOCAL_DISK}{name}", target=f"/mnt/{name}") for name in names)
+    return with_container(desired, mounts=tuple(mounts))
+
+
+def write_directory(world, name: str, mark: int) -> list[tuple[str, str]]:
+    """Replace the files of a directory on each node that runs the stack, and return the keys of those copies."""
+    keys = [(node, f"{LOCAL_DISK}{name}") for node in world.nodes_of("app_db")]
+    world.disks.contents.update({key: [mark] for key in keys})
+    return keys
+
+
+@pytest.mark.parametrize(
+    ("names", "mode"), [(["db"], ServiceMode()), (["db", "db/wal"], ServiceMode()), (["db"], GLOBAL)]
+)
+@scenario
+async def test_the_way_back_restores_directories_too(world, names, mode):
+    database = in_directories(ready_made("db", 1, backup=BY_HAND, mode=mode), *names)
+    app = await deployed(world, database, wiki(1, volume="files", backup=BY_HAND))
+    copies = write_directory(world, "db", -1)
+    for number in (2, 3):
+        await app.deploy(database, wiki(number, "-crash", volume="files", backup=BY_HAND))
+        write_directory(world, "db", -2)
+    output = (await run_command(world.cluster, "stack", "rollback", "--with-data", APP)).output
+    assert f"directory {LOCAL_DISK}db on " in output and "no backup from then" not in output
+    assert (await app.return_with_data()).result is SUCCEEDED and app.has_returned(FILES)
+    assert {world.disks.contents[key][0] for key in copies} == {-1}
+
+
+@scenario
+async def test_the_way_back_restores_each_copy_of_a_volume_whose_node_still_exists(world):
+    database = ready_made("db", 1, volume="data", backup=BY_HAND, mode=GLOBAL)
+    app = await deployed(world, database, wiki(1))
+    await app.deploy(database, wiki(2))
+    lost, *others = sorted(world.nodes_of("app_db"), reverse=True)
+    await world.lose(lost)
+    plan = await world.cluster.during(connect(world.cluster).backups.plan_stack_restore(APP))
+    assert plan.point.omitted == (f"{DATA}@{lost}",)
+    assert (await app.return_with_data()).result is SUCCEEDED
+    assert {node for node, name in world.disks.contents if f"{DATA}.replaced" in name} == set(others)

@@ -50,11 +50,13 @@ def roll_back_with_data(session: Session, name: str, *, force: bool, detach: boo
     """
     deploys = session.run(lambda client: client.deploys.list(name))
     deploy = next((stored for stored in deploys if stored.restore is not None and stored.is_active), None)
+    omitted: tuple[str, ...] = ()
     if deploy is None:
         plan, effects = session.run(lambda client: _preview(session, client, name, force=force))
         if not confirm(session, effects, yes=yes):
             session.echo("Nothing was rolled back.")
             return 1
+        omitted = plan.point.omitted
         deploy = session.run(lambda client: client.backups.restore_stack(name, plan, force=force))
     else:
         session.echo(f"Stack {name} is already being rolled back with its data.")
@@ -64,17 +66,16 @@ def roll_back_with_data(session: Session, name: str, *, force: bool, detach: boo
         return 0
     with session.if_interrupted(note):
         session.run(lambda client: _follow(session, client, deploy, quiet=quiet))
-    session.echo(
-        f"Rolled back stack {name} with its data. Revert the Compose file too, or the next deploy updates it again."
-    )
+    data = f"its data, except {', '.join(omitted)}" if omitted else "its data"
+    advice = "Revert the Compose file too, or the next deploy updates it again."
+    session.echo(f"Rolled back stack {name} with {data}. {advice}")
     return 0
 
 
 async def _preview(session: Session, client: Client, name: str, *, force: bool) -> tuple[StackRestorePlan, str]:
     plan = await client.backups.plan_stack_restore(name, force=force)
     effects = [
-        f"volume {backup.volume} LOSES ALL WRITES since {describe_age(session, backup.point)}"
-        for backup in plan.point.backups
+        f"{backup.label} LOSES ALL WRITES since {describe_age(session, backup.point)}" for backup in plan.point.backups
     ]
     effects += (f"{source} has no backup from then, and stays as it is" for source in plan.point.omitted)
     effects += (f"{service} returns to {without_digest(image)}" for service, image in sorted(plan.images.items()))

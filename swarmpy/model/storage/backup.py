@@ -152,6 +152,11 @@ class RestoredBackup(Model, frozen=True):
     service_id: str = ""
     directory: str = ""
 
+    @property
+    def label(self) -> str:
+        """`volume db` or `directory /srv/db on node2`, for messages."""
+        return f"directory {self.directory} on {self.point.node}" if self.directory else f"volume {self.volume}"
+
 
 class LostData(Model, frozen=True):
     """A volume or directory that a replica has on a node that is down or removed.

@@ -23,7 +23,7 @@ class RestorePoint(Model, frozen=True):
     Attributes:
         deploy_number: the number of the first attempt.
         updated: the services that get a new third-party image.
-        backups: the volume backups that were made before the update. Each has the `service_id` of its volume's service.
+        backups: the backups that were made before the update. Each has the `service_id` of its data's service.
         omitted: the volumes and directories that the `updated` services may use, but that were not backed up.
     """
 
