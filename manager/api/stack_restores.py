@@ -29,6 +29,7 @@ from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredServ
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.dump_commands import dump_commands
 from swarmpy.model.storage.restore_point import DataRestore, RestorePoint, SavedService, StackRestorePlan
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.hook import HookState
@@ -120,7 +121,7 @@ class StackRestore:
         A backup's service id is set only if the service's earlier spec has a restore command to load a database dump.
         """
         specs = {service.id: self._earlier.get(service.name, service.spec) for service in self._held}
-        loaders = {key for key, spec in specs.items() if spec.backup is not None and spec.backup.restore_command}
+        loaders = {key for key, spec in specs.items() if dump_commands(spec)}
         return [
             backup if backup.service_id in loaders else replace(backup, service_id="") for backup in self._point.backups
         ]

@@ -24,6 +24,7 @@ from swarmpy.model.storage.backup import (
 from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, names_mount
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership
 from swarmpy.model.storage.changes.protection import backup_interval_s
+from swarmpy.model.storage.dump_commands import dump_commands
 from swarmpy.model.storage.mount_records import MountRecord, Origin
 from swarmpy.model.storage.volume import OWNER_LABEL
 from swarmpy.model.storage.volume_claim import VolumeClaim
@@ -66,6 +67,12 @@ class BackupSubject:
         is_limited = self.source.startswith("/") and not (self.is_included or self.is_dumped or status.latest)
         max_bytes = MAX_UNNAMED_BYTES if is_limited else 0
         return BackupSource(path=self.source, exclude=self.exclude, max_bytes=max_bytes, is_dumped=self.is_dumped)
+
+    @property
+    def policy_on_node(self) -> BackupPolicy:
+        """The policy that the node applies, which has the dump command also if that is built in."""
+        commands = dump_commands(self.service.spec) if self.service else None
+        return structs.replace(self.policy, dump_command=commands.dump) if commands else self.policy
 
     @property
     def is_confined(self) -> bool:

@@ -32,6 +32,7 @@ from swarmpy.model.spec.service_spec import (
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import RestoredBackup
 from swarmpy.model.storage.backup_scope import dumped_mounts
+from swarmpy.model.storage.dump_commands import dump_commands
 from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import loader_name
@@ -48,7 +49,7 @@ def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Ser
     users = (
         writer for name in (volume, backup.volume) for writer in writers(view, name) if stack in (None, writer.stack)
     )
-    return next((user for user in users if user.spec.backup is not None and user.spec.backup.restore_command), None)
+    return next((user for user in users if dump_commands(user.spec)), None)
 
 
 def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
@@ -92,10 +93,9 @@ def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now
     assert version is not None, "a service has its current version"
     if (staged := tx.get(STAGED_SERVICES, staged_id(transfer.deploy_id, service.name))) and staged.desired:
         earlier = staged.desired.spec
-        has_command = earlier.backup is not None and earlier.backup.restore_command
-        original = earlier if has_command else replace(earlier, backup=original.backup)
+        original = earlier if dump_commands(earlier) else replace(earlier, backup=original.backup)
         version = replace(version, pull_auth=staged.desired.auth)
-    if original.backup is None or not original.backup.restore_command:
+    if dump_commands(original) is None:
         raise precondition(f"the restore command of service {service.name} was removed: set it again")
     spec = loader_spec(original, transfer)
     version = replace(version, id=version_id(loader_id, 1), service_id=loader_id, number=1, created_at=now)

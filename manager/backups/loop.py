@@ -206,7 +206,7 @@ class BackupRunner:
 
         `part` is the part of the data that a trial restore reads.
         """
-        policy, target = job.covered[0].policy, job.covered[0].target
+        policy, target = job.covered[0].policy_on_node, job.covered[0].target
         if job.obstacle or target is None or not statuses:
             raise precondition(job.obstacle or "the backup settings have changed")
         policy = policy if job.may_delete else replace(policy, keep_s=0.0)

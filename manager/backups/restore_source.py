@@ -20,6 +20,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.storage.backup import BackupPoint, RestoredBackup
 from swarmpy.model.storage.backup_target import RepositoryAccess
+from swarmpy.model.storage.dump_commands import DumpCommands, dump_commands
 from swarmpy.model.storage.volume_transfer import VolumeTransfer, staging_labels
 from swarmpy.model.workload.task import sanitize_text
 from swarmpy.reasons import Reason
@@ -90,7 +91,8 @@ class BackupSource:
         """Load a dump, and start over with a longer delay if the restore command may have come too early.
 
         The task may be ready before its database is. Many services have no health check, and the official images
-        initialize an empty volume with a temporary server, which passes the usual checks and is then shut down.
+        initialize an empty volume with a temporary server, which passes the usual checks and is then shut down. The
+        built-in command needs no delays, since it waits for the real server.
         """
         delay_s = 0.0
         if not backup.service_id:
@@ -98,14 +100,17 @@ class BackupSource:
         while True:
             await self._create_staging(transfer, volume, backup)
             loader_id = new_id(self._random_bytes)
-            command, monitor_s = await self._store.update(partial(self._create_loader, transfer, loader_id))
+            commands, monitor_s = await self._store.update(partial(self._create_loader, transfer, loader_id))
             task_id = await self._wait_until_healthy(transfer, loader_id)
             await self._report(transfer, "loading the dump")
             ready_s = self._clock.monotonic()
-            await self._clock.sleep(delay_s or min(monitor_s, MAX_FIRST_DELAY_S))
+            if not commands.is_built_in:
+                await self._clock.sleep(delay_s or min(monitor_s, MAX_FIRST_DELAY_S))
             try:
                 loader.loader_task(self._store.view(), loader_id)
-                await self._calls.load_dump(transfer.node_id, self._repository(backup), backup.point, task_id, command)
+                await self._calls.load_dump(
+                    transfer.node_id, self._repository(backup), backup.point, task_id, commands.load
+                )
                 break
             except SwarmError as error:
                 delay_s = next(
@@ -114,7 +119,7 @@ class BackupSource:
                 if error.reason is not Reason.COMMAND_FAILED:
                     raise
                 message = masked_message(self._store.view(), task_id, error)
-                if not delay_s:
+                if commands.is_built_in or not delay_s:
                     raise precondition(message, error.reason) from None
                 _log.info("dump_load_repeated", volume=volume, delay_s=delay_s, reason=message)
                 await self._report(transfer, f"starting over, in case the database was still initializing: {message}")
@@ -135,13 +140,12 @@ class BackupSource:
             await self._report(transfer, f"waits for a service with volume {volume} and a restore command: deploy it")
             await self._clock.sleep(DEPLOY_POLL_INTERVAL_S)
 
-    def _create_loader(
-        self, transfer: VolumeTransfer, loader_id: str, tx: Transaction
-    ) -> tuple[tuple[str, ...], float]:
-        """Create the helper service that loads a dump. Return the restore command and the update monitor period."""
+    def _create_loader(self, transfer: VolumeTransfer, loader_id: str, tx: Transaction) -> tuple[DumpCommands, float]:
+        """Create the helper service that loads a dump. Return its commands and the update monitor period."""
         spec = loader.create_loader(tx, transfer, loader_id, self._clock.now())
-        assert spec.backup is not None, "only a service with a restore command loads a dump"
-        return spec.backup.restore_command, spec.update.monitor_s
+        commands = dump_commands(spec)
+        assert commands is not None, "only a service with a restore command loads a dump"
+        return commands, spec.update.monitor_s
 
     async def _wait_until_healthy(self, transfer: VolumeTransfer, loader_id: str) -> str:
         deadline_s = self._clock.monotonic() + LOADER_START_TIMEOUT_S

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from swarmpy.model import features
 from swarmpy.model.spec.fields import fields_by_path, paths_in_use
 from swarmpy.model.spec.service_spec import ServiceSpec
+from swarmpy.model.storage.dump_commands import uses_built_in_commands
 from swarmpy.model.storage.sent_directories import merged_volumes
 
 
@@ -21,3 +22,5 @@ def required_levels(spec: ServiceSpec) -> Iterator[tuple[str, int]]:
             yield f"services with {field.flag or path}", field.level
     if merged_volumes(spec.task.container):  # COMPAT(0.11.0)
         yield "tracked files in a data directory", features.DATA_RULES
+    if uses_built_in_commands(spec.backup):  # COMPAT(0.11.0)
+        yield "built-in dump commands", features.DATA_RULES

@@ -161,7 +161,7 @@ def find_engine(spec: ServiceSpec) -> Engine | None:
 
     The result can be wrong: PHP images set `REDIS_VERSION` for an extension.
     """
-    name = _repository(spec).rpartition("/")[2]
+    name = image_name(spec)
     base = spec.labels.get(DATABASE_LABEL, "")
     entries = {word for entry in base.split() for word in (entry, entry.partition("=")[0])}
     is_base = (row for row in ENGINES if entries & {row.version_variable, f"CMD={row.server}"})
@@ -173,7 +173,7 @@ def server_engine(spec: ServiceSpec) -> Engine | None:
     if (engine := find_engine(spec)) is None:
         return None
     programs = {posixpath.basename(word) for word in _command_words(spec.task.container)}
-    is_named_so = _repository(spec).rpartition("/")[2] in engine.images
+    is_named_so = image_name(spec) in engine.images
     return engine if is_named_so or _is_built_to_serve(spec) or programs & _SERVERS else None
 
 
@@ -261,6 +261,11 @@ def _may_save(container: ContainerSpec) -> bool:
     has_file = bool(words) and not words[0].startswith("-")
     has_log = options.get("--appendonly", "yes" if has_file else "no").lower() != "no"
     return "--sentinel" not in options and (has_snapshots or has_log)
+
+
+def image_name(spec: ServiceSpec) -> str:
+    """Return the last part of the name of a service's image, such as `postgis`."""
+    return _repository(spec).rpartition("/")[2]
 
 
 def _repository(spec: ServiceSpec) -> str:

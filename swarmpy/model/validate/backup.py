@@ -12,6 +12,7 @@ from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
 from swarmpy.model.states import VolumeAffinity, enum_name
 from swarmpy.model.storage.backup_scope import dumped_mounts, has_data_to_save, names_mount, saved_mounts
+from swarmpy.model.storage.dump_commands import built_in_commands, uses_built_in_commands
 from swarmpy.model.storage.mount_records import Sharing, mounts_of
 from swarmpy.model.validate.checks import check_duration, check_no_nul
 from swarmpy.model.validate.names import check_config_or_secret_name
@@ -48,7 +49,14 @@ def check_backup(spec: ServiceSpec) -> Iterator[Problem]:
         yield Problem("backup.max_pause_s", f"must be longer than 0s and at most {MAX_PAUSE_S:g}s")
     if policy.target:
         yield from check_config_or_secret_name("backup.target", policy.target, "backup target")
-    yield from _check_commands(policy)
+    if not uses_built_in_commands(policy):
+        yield from _check_commands(policy)
+    elif built_in_commands(spec) is None:
+        yield Problem(
+            "backup.mode",
+            "dumps are built in only for PostgreSQL (without TimescaleDB), MySQL and MariaDB: use the mode pause, or "
+            "give your own dump and restore commands",
+        )
     yield from _check_entries("backup.exclude", policy.exclude, spec)
     yield from _check_entries("backup.include", policy.include, spec)
     if policy.mode is BackupMode.DUMP:

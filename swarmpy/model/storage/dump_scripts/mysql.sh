@@ -1,0 +1,98 @@
+# The built-in dump of MySQL and MariaDB. `main.sh` describes these functions.
+
+# MariaDB 11 has none of MySQL's program names.
+if command -v mariadbd >/dev/null; then
+    server=mariadbd client=mariadb admin=mariadb-admin dumper=mariadb-dump
+else
+    server=mysqld client=mysql admin=mysqladmin dumper=mysqldump
+fi
+programs="$server $client $admin $dumper"
+trailer="-- Dump completed"
+connection="--host=localhost --protocol=socket --default-character-set=utf8mb4 --max-allowed-packet=1G"
+own_databases="information_schema.schemata
+    WHERE schema_name NOT IN ('mysql', 'sys', 'information_schema', 'performance_schema')
+    AND schema_name NOT LIKE '#mysql50#%'"
+
+# The server that initializes an empty volume has no network. The ping needs no password, and the query no port.
+is_ready() {
+    $admin --host=127.0.0.1 --protocol=tcp ping || { log_in && [ "$(query "SELECT @@skip_networking")" = 0 ]; }
+}
+
+sql() { $client $connection --user="$user" --binary-mode --batch --raw --skip-column-names; }
+
+query() { say "$1" | sql; }
+
+log_in() {
+    user=root
+    MYSQL_PWD=$(setting MARIADB_ROOT_PASSWORD MYSQL_ROOT_PASSWORD)
+    export MYSQL_PWD
+    problem="cannot log in as root with MARIADB_ROOT_PASSWORD or MYSQL_ROOT_PASSWORD"
+    unknown=$(setting MARIADB_RANDOM_ROOT_PASSWORD MYSQL_RANDOM_ROOT_PASSWORD MARIADB_ROOT_PASSWORD_HASH)
+    if [ -z "$unknown" ]; then
+        query "DO 0"
+    else
+        query "DO 0" 2>/dev/null || log_in_as_application
+    fi
+}
+
+# Nothing has a random root password. The application's user will do if it sees every database that is on the disk.
+log_in_as_application() {
+    user=$(setting MARIADB_USER MYSQL_USER)
+    MYSQL_PWD=$(setting MARIADB_PASSWORD MYSQL_PASSWORD)
+    problem="root's password is unknown, and MARIADB_USER or MYSQL_USER cannot read every database"
+    [ -n "$user" ] && directory=$(query "SELECT @@datadir") && [ -r "$directory" ] || return
+    count=0
+    for path in "$directory"/*/; do
+        case $path in */mysql/ | */sys/ | */performance_schema/ | */lost+found/ | */\#*/) continue ;; esac
+        count=$((count + 1))
+    done
+    [ "$(query "SELECT COUNT(*) FROM $own_databases")" -ge "$count" ]
+}
+
+names() {
+    query "SELECT CONCAT('database ', schema_name) FROM $own_databases;
+        SELECT DISTINCT CONCAT('role ', grantee) FROM information_schema.user_privileges
+        WHERE grantee NOT REGEXP '^.(root|healthcheck|mysql|mysql[.].*|mariadb[.]sys).@'"
+}
+
+dump() {
+    set -- --all-databases --single-transaction --routines --events --hex-blob --comments
+    # The server writes these statistics by itself during a load, and the dump's rows would collide with them.
+    set -- "$@" --ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats
+    [ "$user" = root ] || set -- "$@" --no-tablespaces
+    # MySQL's GTIDs cannot be loaded into a server that has any. MariaDB leaves out old row versions by default.
+    for option in --set-gtid-purged=OFF --dump-history; do
+        ! $dumper --help | grep -q -e "${option%=*}" || set -- "$@" "$option"
+    done
+    $dumper $connection --user="$user" "$@"
+}
+
+prepare() {
+    drops=$(query "SELECT CONCAT('DROP DATABASE \`', REPLACE(schema_name, '\`', '\`\`'), '\`;') FROM $own_databases") &&
+        query "SET foreign_key_checks = 0; $drops" || return
+    [ "$user" = root ] || return 0
+    query "SET GLOBAL max_allowed_packet = 1073741824, GLOBAL log_bin_trust_function_creators = 1"
+}
+
+# The dump replaces the table of accounts. The image gives its health check a new password on each new volume, so that
+# account is kept. A copy keeps the passwords of all of the server's accounts, and locks the other accounts.
+statements() {
+    if [ "$user" != root ]; then
+        copy_dump
+        return
+    fi
+    kept="User = 'healthcheck'"
+    [ "$1" = restore ] || kept=TRUE
+    say "SET NAMES utf8mb4;"
+    if [ $server = mariadbd ]; then
+        say "CREATE TEMPORARY TABLE mysql.kept SELECT * FROM mysql.global_priv WHERE $kept;"
+        copy_dump || return
+        [ "$1" = restore ] || say "UPDATE mysql.global_priv SET Priv = JSON_SET(Priv, '\$.account_locked', TRUE);"
+        say "REPLACE mysql.global_priv SELECT * FROM mysql.kept;"
+    else
+        say "CREATE TEMPORARY TABLE mysql.kept SELECT * FROM mysql.user WHERE $kept;"
+        copy_dump || return
+        [ "$1" = restore ] || say "UPDATE mysql.user SET account_locked = 'Y';"
+        say "REPLACE mysql.user SELECT * FROM mysql.kept;"
+    fi
+}
