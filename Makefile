@@ -97,7 +97,7 @@ $(VENV)/.docs-installed: $(STAMP)
 docs: $(VENV)/.docs-installed ## Build the manual as a searchable website in build/site
 	@$(BIN)/python -m scripts.docs.site
 
-reference: $(STAMP) ## Regenerate docs/reference/commands.md and docs/reference/client-api.md from the source code
+reference: $(STAMP) ## Regenerate the generated pages of docs/reference from the source code
 	@$(BIN)/python -m scripts.docs.reference
 
 proto: $(STAMP) ## Regenerate the Python stubs from proto/

@@ -51,7 +51,6 @@ nav:
           - reference/operations.md
           - reference/alerts.md
           - reference/email-alerts.md
-          - reference/background-work.md
           - reference/dashboard.md
           - reference/troubleshooting.md
       - Access:
@@ -101,6 +100,7 @@ nav:
       - Lists and figures:
           - reference/glossary.md
           - reference/commands.md
+          - reference/issues.md
           - reference/node-toml.md
           - reference/stack-keys.md
           - reference/client-api.md
@@ -137,7 +137,7 @@ nav:
               - Networks: project/manager/allocator/DESIGN.md
               - Sessions with nodes: project/manager/dispatcher/DESIGN.md
               - Volumes: project/manager/volumes/DESIGN.md
-              - Volume transfers: project/manager/transfers/DESIGN.md
+              - Volume transfers: project/manager/volumes/transfers/DESIGN.md
               - Backups: project/manager/backups/DESIGN.md
               - Recovery: project/manager/recovery/DESIGN.md
               - Swarm images: project/manager/images/DESIGN.md

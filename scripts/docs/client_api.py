@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import swarmpy.client
 import swarmpy.deploy
-from scripts.docs.markdown import page, prose, table
+from scripts.docs.markdown import page, prose, section_entries, table
 
 _INTRODUCTION: Final = """# Python API
 
@@ -140,7 +140,7 @@ def _docstring(value: object) -> Iterator[str]:
     """Convert a Google-style docstring to Markdown blocks."""
     for paragraph in inspect.cleandoc(value.__doc__ or "").split("\n\n"):
         if section := _SECTION.match(paragraph):
-            entries = re.split(r"\n(?=\S)", textwrap.dedent(paragraph[section.end() :]))
+            entries = section_entries(paragraph[section.end() :])
             yield f"**{section[1]}**"
             yield "\n".join("- " + prose(re.sub(r"^([\w, ]+):", r"`\1`:", entry)) for entry in entries)
         elif paragraph.startswith("    "):

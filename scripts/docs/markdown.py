@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Iterable, Sequence
 from typing import Final
 
@@ -15,6 +16,11 @@ def prose(text: str) -> str:
     parts = _CODE_SPAN.split(" ".join(text.split()))
     parts[::2] = (re.sub(r"([*\\\[\]])", r"\\\1", part).replace("<", "&lt;") for part in parts[::2])
     return "".join(parts)
+
+
+def section_entries(text: str) -> list[str]:
+    """Split the indented body of a docstring's section, such as `Attributes:`, into its entries."""
+    return re.split(r"\n(?=\S)", textwrap.dedent(text))
 
 
 def table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> str:

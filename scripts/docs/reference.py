@@ -4,10 +4,14 @@ from __future__ import annotations
 
 from typing import Final
 
-from scripts.docs import client_api, commands
+from scripts.docs import client_api, commands, issues
 from scripts.docs.site import ROOT
 
-PAGES: Final = {"docs/reference/commands.md": commands.render, "docs/reference/client-api.md": client_api.render}
+PAGES: Final = {
+    "docs/reference/commands.md": commands.render,
+    "docs/reference/client-api.md": client_api.render,
+    "docs/reference/issues.md": issues.render,
+}
 
 if __name__ == "__main__":
     for path, render in PAGES.items():

@@ -5,7 +5,7 @@ which they created. They may read and replace named volumes, which a service cou
 reboot the node, unless its node.toml has opted out. They may store the blobs of swarm images, which are named only by
 their digests. They may stop Docker's Compose projects and copy their data, as a service that mounts Docker's socket
 could. They may not run, enter or stop standalone containers, replace images with their own data, or change the node's
-membership. docs/reference/security.md has the same list for administrators.
+membership. docs/reference/security.md summarizes them for administrators.
 """
 
 from __future__ import annotations
