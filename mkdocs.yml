@@ -105,6 +105,7 @@ nav:
           - reference/stack-keys.md
           - reference/client-api.md
           - reference/limits.md
+          - older-releases.md
           - figures.md
           - comparison.md
   - Project:
