@@ -55,6 +55,7 @@ COMMAND_LINES = (
     --update-deadline 1m --before-update migrate --before-update-timeout 1m shop
     """,
     "--update-canary 10% shop",
+    "--primary-cmd is-leader --primary-interval 2s db",
     """
     --mount src=db,dst=/db --backup-schedule @hourly --backup-keep forever --backup-dump save --backup-restore load
     --backup-target main --backup-max-pause 1s --backup-exclude *.log --backup-include /srv
@@ -112,6 +113,7 @@ services:
     x-swarmpy:
       update: {canary: 1, canary_weight: 5%, promote: 5m, max_errors: 2%, max_latency: 1s, deadline: 1m}
       before_update: {command: migrate, timeout: 1m}
+  elected: {image: db, x-swarmpy: {primary: {test: is-leader, interval: 2s, timeout: 1s}}}
   api: {image: api, x-swarmpy: {update: {canary: 10%}}}
   scaled:
     image: shop
@@ -144,6 +146,9 @@ configs: {site: {external: true}}
 
 ROWS = fields_by_path()
 UNUSED = {"task.limits.generic", "task.reservations.pids"}  # limits and reservations share a struct
+UNUSED |= {
+    f"task.container.primary.{name}" for name in ("retries", "start_period_s", "start_interval_s")
+}  # as do checks
 
 
 def without_omitted(spec):
@@ -195,10 +200,15 @@ def test_every_field_is_part_of_a_version_or_a_live_setting():
         assert len(marked) == 1, f"mark {path} or one field above it VERSION or LIVE"
 
 
+def is_partial(path: str) -> bool:
+    """Return whether a field belongs to a check that has flags for only some of its settings."""
+    return ".readiness." in path or ".primary." in path
+
+
 def test_the_examples_set_every_field_that_has_a_flag():
     flags = {f"--{flag.name}" for flag in (*CREATE_FLAGS, *UPDATE_FLAGS)}
     named = {path for path, row in ROWS.items() if row.flag and not row.flag.endswith("*")} - UNUSED
-    named -= {path for path in named if ".readiness." in path and ROWS[path].flag not in flags}  # for stack files
+    named -= {path for path in named if is_partial(path) and ROWS[path].flag not in flags}  # for stack files
     assert {ROWS[path].flag.split()[0] for path in named} <= flags
     assert named - {path for spec in specs_from_flags() for path in paths_in_use(spec)} == {"task.force_update"}
 

@@ -134,6 +134,7 @@ PURE: Final = (
     "manager/alerts/activities.py",
     "manager/alerts/advice.py",
     "manager/backups/guard.py",
+    "manager/policy/primaries.py",
     "manager/policy/drill.py",
     "manager/policy/expected_ports.py",
     "manager/deploys/adoptions.py",

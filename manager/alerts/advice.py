@@ -369,10 +369,16 @@ def for_task_without_data(
     return IssueAdvice(found.cause, fix, (*commands, abandon_data))
 
 
+def for_primary(service: Service, cause: str) -> IssueAdvice:
+    name = service.name
+    return IssueAdvice(_quote(cause), f"see `swarmpy service ps {name}` and `swarmpy service logs {name}`")
+
+
 def for_awaited_member(service: Service, wait: MemberWait) -> IssueAdvice:
     name, proceed = service.name, remedies.proceed(service.name)
+    awaited = f"{member_names(name, wait.missing)} is ready" if wait.missing else "there is a primary"
     return IssueAdvice(
-        f"{member_names(name, wait.held)} will not be stopped until {member_names(name, wait.missing)} is ready",
+        f"{member_names(name, wait.held)} will not be stopped until {awaited}",
         f"see what is wrong with `swarmpy service ps {name}`; to continue anyway, which can cost a quorum, an "
         f"operator can run {proceed.quoted}",
         (proceed,),

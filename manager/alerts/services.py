@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from swarmpy.compose.permissions import describe_denied, how_to_allow
@@ -14,7 +15,7 @@ from swarmpy.manager.alerts.jobs import find_job_issues
 from swarmpy.manager.alerts.missing_data import for_missing_data, waits_for_missing_data
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.alerts.outages import find_awaited_node, only_eligible_nodes, waits_of
-from swarmpy.manager.alerts.replicas import count_replicas, is_in_first_pull, last_failure
+from swarmpy.manager.alerts.replicas import STARTUP_GRACE_S, count_replicas, is_in_first_pull, last_failure
 from swarmpy.manager.alerts.sent_directories import files_that_end_failover, lost_failover_advice
 from swarmpy.manager.alerts.silent_nodes import find_unconfirmed, for_network_wait, for_unconfirmed, network_issues
 from swarmpy.manager.alerts.split_data import for_split_data
@@ -34,6 +35,7 @@ from swarmpy.model.storage.services.first_start import half_initialized_tasks
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.failures import is_crash, recent_failures
 from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.primary import describe_missing_primary, find_primary, has_primary_check, lacks_primary
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest
 from swarmpy.model.workload.run_once import find_stopped_task, may_run_once
@@ -89,7 +91,9 @@ def _check_replicas(observed: Observations, service: Service, waits: Sequence[Ta
     view, down, now = observed.view, observed.down, observed.now
     tasks = view.find(TASKS, "service_id", service.id)
     count = count_replicas(service, tasks, down, now, lambda task: is_in_first_pull(view, service, task, now))
-    if count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # missing data has its own issue
+    if has_primary_check(service.spec) and (outage := _check_primary(view, service, tasks, now)) is not None:
+        yield outage
+    elif count.stuck is not None and not waits_for_missing_data(count.stuck.task):  # missing data has its own issue
         severity = Severity.WARNING if count.ready else Severity.CRITICAL
         summary = f"has {count.ready} of {count.desired} replicas ready"
         if count.ready >= count.desired:
@@ -115,6 +119,27 @@ def _check_replicas(observed: Observations, service: Service, waits: Sequence[Ta
     if warned := next(partly_closed, None):
         summary = "does not listen on a published port"
         yield new_issue(Condition.PORT_CLOSED, service, summary, advice.for_closed_ports(service, warned))
+
+
+def _check_primary(view: StoreView, service: Service, tasks: Collection[Task], now: float) -> Finding | None:
+    """Return the issue of a service whose tasks run, but that has no primary, or one that is not ready."""
+    nodes = partial(view.get, NODES)
+    running = [task for task in tasks if task.is_wanted and task.state is TaskState.RUNNING]
+    running = [task for task in running if is_reachable(nodes(task.node_id))]
+    if not any(service.was_proven or now - task.created_at >= STARTUP_GRACE_S for task in running):
+        return None
+    if lacks_primary(service, tasks, nodes):
+        summary, cause = "has no primary", describe_missing_primary(running)
+    elif (primary := find_primary(tasks, nodes)) is not None and not primary.ready:
+        summary, cause = (
+            "has a primary that is not ready",
+            f"{service.name}.{primary.slot}: {primary.readiness_problem}",
+        )
+    else:
+        return None
+    return new_issue(
+        Condition.REPLICAS_MISSING, service, summary, advice.for_primary(service, cause), Severity.CRITICAL
+    )
 
 
 def _check_health_checks(service: Service, tasks: Collection[Task], down: Mapping[str, Node]) -> Iterator[Finding]:

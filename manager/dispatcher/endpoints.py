@@ -36,6 +36,7 @@ from swarmpy.model.storage.services.shared_volumes import gathering_mounts
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.hostnames import first_hostname, task_hostname
 from swarmpy.model.workload.network_rows import to_network_row
+from swarmpy.model.workload.primary import find_primary, has_primary_check
 from swarmpy.model.workload.rollout_progress import is_rolling_out, is_withheld
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
@@ -52,7 +53,7 @@ these addresses and the node's private ports.
 def service_endpoint(service: Service) -> ServiceEndpoint:
     """Return the service's endpoint, as used by DNS and port listeners."""
     vips = {vip.network_id: vip.address for vip in service.endpoint.vips}
-    readiness = service.spec.task.container.readiness
+    readiness, has_primary = service.spec.task.container.readiness, has_primary_check(service.spec)
     return ServiceEndpoint(
         service_id=service.id,
         name=service.name,
@@ -74,8 +75,9 @@ def service_endpoint(service: Service) -> ServiceEndpoint:
         # Set for start-first updates too, because they can fall back to stop-first.
         is_updating=is_rolling_out(service),
         # A readiness check may choose a primary, for which a replica must not mistake itself.
-        reaches_itself=readiness is None or readiness.test[:1] in ((), ("NONE",)),
+        reaches_itself=not has_primary and (readiness is None or readiness.test[:1] in ((), ("NONE",))),
         masks_clients=service.masks_clients,
+        has_primary=has_primary and service.desired_replicas > 0,
     )
 
 
@@ -109,9 +111,17 @@ def task_backend(task: Task, node: Node, *, autoscaled: bool = False) -> Backend
     )
 
 
+def with_role(backend: Backend, *, is_primary: bool) -> Backend:
+    """Return the backend of a task with a primary check. The primary gets the traffic whatever its other checks say."""
+    if not is_primary:
+        return msgspec.structs.replace(backend, standby=True)
+    return msgspec.structs.replace(backend, starting=False, is_last_resort=False, is_unhealthy=False)
+
+
 def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool = False) -> Neighbour:
     """Return a task's addresses on its networks, and the node that hosts it."""
     is_named = task.is_wanted and not withheld
+    is_last_resort = task.is_last_resort and task.primary_claim is None
     return Neighbour(
         task_id=task.id,
         service_id=task.service_id,
@@ -121,7 +131,7 @@ def task_neighbor(task: Task, node: Node, hostname: str = "", *, withheld: bool 
         addresses=task.networks,
         hostname=hostname,
         is_named=is_named,
-        is_last_resort=is_named and task.is_last_resort and task.state is TaskState.STARTING and not node.is_down,
+        is_last_resort=is_named and is_last_resort and task.state is TaskState.STARTING and not node.is_down,
     )
 
 
@@ -217,6 +227,9 @@ class EndpointSet:
         self._analyzed = {s.id for s in self._releasing.values() if is_under_analysis(s)}
         self._autoscaled = {s.id for s in view.all(SERVICES) if s.spec.follows_load}
         self._port_aliases = {s.id: moves for s in view.all(SERVICES) if (moves := aliases_by_version(view, s))}
+        self._claims: dict[str, dict[str, Task]] = {}  # the tasks that claim to be the primary, by service and ID
+        for task in (task for task in view.all(TASKS) if task.primary_claim):
+            self._track_claim(task, task.claims_primary)
         backends: dict[str, Backend] = {}
         neighbours: dict[str, Neighbour] = {}
         for task in view.all(TASKS):
@@ -336,7 +349,7 @@ class EndpointSet:
 
     def _apply_tasks(self, commit: Commit, moved_tasks: Iterable[Task]) -> bool:
         """Update the rows of tasks, and return whether any changed."""
-        changed = False
+        changed = self._apply_claims(commit)
         for task_change in commit.changes_to(TASKS):
             before, after = task_change.before, task_change.after
             if (before is not None and before.is_discoverable) or (after is not None and after.is_discoverable):
@@ -350,6 +363,32 @@ class EndpointSet:
             changed |= self._neighbours.put(task.id, self._neighbour_of(task))
             changed |= self._host_ports.put(task.id, self._host_ports_of(task))
         return changed
+
+    def _apply_claims(self, commit: Commit) -> bool:
+        """Update the tasks that claim to be a primary, and return whether any of their backends changed.
+
+        A claim or a node's state can move the role to or from another task, which the commit has not changed.
+        """
+        service_ids = set(self._claims if commit.changes_to(NODES) else ())
+        for change in commit.changes_to(TASKS):
+            if (task := change.after or change.before) is not None and task.primary_claim is not None:
+                self._track_claim(task, change.after is not None and task.claims_primary)
+                service_ids.add(task.service_id)
+        claims = (task for service_id in service_ids for task in self._claims.get(service_id, {}).values())
+        changes = [self._backends.put(task.id, self._backend_of(task)) for task in claims]
+        return any(changes)
+
+    def _track_claim(self, task: Task, has_claim: bool) -> None:
+        claims = self._claims.pop(task.service_id, {})
+        claims.pop(task.id, None)
+        if has_claim:
+            claims[task.id] = task
+        if claims:
+            self._claims[task.service_id] = claims
+
+    def _is_primary(self, task: Task) -> bool:
+        primary = find_primary(self._claims.get(task.service_id, {}).values(), self._nodes.get)
+        return primary is not None and primary.id == task.id
 
     def _track_rollout(self, service_id: str, service: Service | None) -> None:
         self._releasing.pop(service_id, None)
@@ -475,6 +514,8 @@ class EndpointSet:
         if node is None:
             return None
         backend = task_backend(task, node, autoscaled=task.service_id in self._autoscaled)
+        if task.primary_claim is not None:
+            backend = with_role(backend, is_primary=self._is_primary(task))
         if aliases := self._port_aliases.get(task.service_id):
             backend = with_aliases(backend, aliases.get(task.spec_version, {}))
         service = self._releasing.get(task.service_id)

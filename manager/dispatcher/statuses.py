@@ -18,6 +18,7 @@ from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.image_volumes import record_image_volumes
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.failures import record_status
+from swarmpy.model.workload.primary import rank_claim
 from swarmpy.model.workload.task import Task, TaskStatus
 from swarmpy.util.clock import Clock
 
@@ -115,5 +116,9 @@ def _write_status(quotes: QuoteMasker, now: float, tx: Transaction, item: tuple[
     if status.image_volumes:
         status = msgspec.structs.replace(status, image_volumes=())
     has_failed = status.oom_kills or status.local_restarts or status.state is TaskState.FAILED
-    if should_apply(task, node_id, status):
-        tx.update(TASKS, record_status(task, status, now) if has_failed else task.with_status(status))
+    if not should_apply(task, node_id, status):
+        return
+    if status.primary_claim and status.primary_claim != task.primary_claim:
+        others = (other for other in tx.find(TASKS, "service_id", task.service_id) if other.id != report.task_id)
+        task = msgspec.structs.replace(task, primary_rank=rank_claim(status.primary_claim, others, tx.revision))
+    tx.update(TASKS, record_status(task, status, now) if has_failed else task.with_status(status))

@@ -96,7 +96,8 @@ class Members:
         return set() if request.is_forced or self._is_overridden(others, request) else others
 
     def is_up(self, task: Task) -> bool:
-        node = self._view().get(NODES, task.node_id) if task.is_endpoint else None
+        """Return whether a task serves. A primary does so even while it is not ready, and so counts as missing."""
+        node = self._view().get(NODES, task.node_id) if task.is_endpoint or task.claims_primary else None
         return is_reachable(node) and not is_shutting_down(node)
 
     def _is_trusted(self, task: Task) -> bool:
@@ -106,7 +107,7 @@ class Members:
         outdated. Neither is trusted at first.
         """
         node, now = self._view().get(NODES, task.node_id), self._now
-        if node is None or not self.is_up(task):
+        if node is None or not (task.ready and self.is_up(task)):
             return False
         version = self._view().get(SERVICE_VERSIONS, task.service_version_id)
         at = trusted_at(self._service, version, task, now) if task.restarts else 0.0
@@ -150,7 +151,7 @@ def serving_members(view: StoreView, tasks: Iterable[Task]) -> Iterator[tuple[Se
     """
     found: dict[str, list[Task]] = {}
     for task in tasks:
-        if task.is_endpoint:
+        if task.is_endpoint or task.claims_primary:
             found.setdefault(task.service_id, []).append(task)
     services = filter(None, (view.get(SERVICES, service_id) for service_id in found))
     for service in sorted(services, key=lambda service: service.name):

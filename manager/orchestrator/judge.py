@@ -52,6 +52,7 @@ from swarmpy.model.storage.services.first_start import (
 from swarmpy.model.workload.failures import all_runs
 from swarmpy.model.workload.job import Run
 from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.primary import describe_missing_primary
 from swarmpy.model.workload.restart import (
     exited_on_its_own,
     is_blamed_for_exit,
@@ -412,18 +413,21 @@ def _looks_broken(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
 def _stays_up(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     if not slot.is_up or not context.proof.is_working(slot.head) or _lacks_listener(context, slot.head):
         return None
+    if context.lacks_primary:
+        return None
     due_at = context.proof.stays_up_at(slot.head)
     return _GOOD if due_at <= context.now else Finding(VerdictState.PENDING, due_at=due_at)
 
 
 def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
-    """Judge a slot whose task is not ready.
+    """Judge a slot whose task is not ready, or whose service has no primary.
 
     The service's own update deadline is added to the default time limit. It cannot shorten the limit, because the task
     may be waiting for a node that has yet to join.
     """
     service, head = context.service, slot.head
-    if slot.is_up and context.proof.is_working(head):
+    is_ready = slot.is_up and context.proof.is_working(head)
+    if is_ready and not context.lacks_primary:
         return None
     problem = head.readiness_problem or head.error or service.allocation_problem or describe_wait(service)
     if context.nodes.is_on_down_node(head):
@@ -434,6 +438,8 @@ def _is_not_ready(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     if context.now < symptom.since + limit_s:
         return Finding(VerdictState.PENDING, due_at=symptom.since + limit_s, symptoms=(symptom,))
     text = ": ".join(filter(None, (f"task {head.slot_id} was not ready within {human_duration(limit_s)}", problem)))
+    if is_ready:
+        text = f"there was no primary within {human_duration(limit_s)}: {describe_missing_primary(context.tasks())}"
     advice = f"see `swarmpy service ps {shlex.quote(service.name)}`"
     return Finding(VerdictState.BAD, Reason.NOT_READY_IN_TIME, text, advice=advice)
 

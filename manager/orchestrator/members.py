@@ -3,6 +3,9 @@
 Take etcd with the members 1, 2 and 3, of which 3 is not ready. An update replaces 3 first, since that stops nothing
 that serves and may be the fix. It continues with 1 only when 3 is ready. A drain of the node of 1 waits in the same
 way. If all members are down, all are replaced at once, because each may need the others to become ready.
+
+An update replaces a service's primary last, so that the role moves only once. While there is no primary, it stops no
+running member, since that could disturb an election. A rollback does not wait: it may restore the primary check.
 """
 
 from __future__ import annotations
@@ -15,9 +18,11 @@ from swarmpy.manager.orchestrator.phase import SlotUpdatePhase
 from swarmpy.manager.orchestrator.rollout import RollingUpdateSlots
 from swarmpy.manager.orchestrator.service_context import ServiceContext
 from swarmpy.manager.orchestrator.slot import SlotPlan
-from swarmpy.manager.policy.update_policy import active_policy
+from swarmpy.manager.policy.update_policy import active_policy, is_rollback, progress_deadline_s
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.primary import find_primary
+from swarmpy.model.workload.rollout_progress import is_rolling_out
 from swarmpy.model.workload.service import MemberWait
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
@@ -47,6 +52,8 @@ class MemberGuard:
             return None
         since = self._stored.since or self._context.now
         held = self._held - self._missing
+        if self._awaits_primary and is_rolling_out(self._context.service):
+            return MemberWait(held=tuple(sorted(self._held)), since=since)
         return MemberWait(missing=tuple(sorted(self._missing)), held=tuple(sorted(held or self._held)), since=since)
 
     def is_or_was_held(self, slot: SlotId) -> bool:
@@ -69,6 +76,7 @@ class MemberGuard:
         else:  # an update may have as many members missing as its parallelism allows
             others = self._missing - {slot.slot}
             must_wait = self._update_waits and len(others) >= active_policy(self._context.service).parallelism
+            must_wait |= self._awaits_primary and self._context.versions.is_outdated(serving[-1])
         if must_wait:
             self._held.add(slot.slot)
             return SlotPlan(waits=True)
@@ -77,6 +85,32 @@ class MemberGuard:
 
     def select(self, switch: Sequence[SlotId], rollout: RollingUpdateSlots) -> Sequence[SlotId]:
         """Return the slots to update now, given those that the update policy has chosen."""
+        outdated = rollout.slots(SlotUpdatePhase.OUTDATED)
+        kept: set[SlotId] = set()
+        if self._awaits_primary:
+            running = {
+                task.slot_id for task in self._members.tasks if task.is_wanted and task.state is TaskState.RUNNING
+            }
+            kept = running.intersection(outdated)
+            self._held.update(slot.slot for slot in kept)
+        elif (primary := self._postponed_primary(rollout)) is not None:
+            kept = {primary}
+            if primary in switch:
+                switch = (*switch, *sorted(set(outdated).difference(switch))[:1])
+        chosen = self._select_by_readiness([slot for slot in switch if slot not in kept], rollout)
+        return [slot for slot in chosen if slot not in kept]
+
+    def _postponed_primary(self, rollout: RollingUpdateSlots) -> SlotId | None:
+        """Return the primary's slot if it is outdated, and the update has standbys left to replace first."""
+        context, outdated = self._context, rollout.slots(SlotUpdatePhase.OUTDATED)
+        primary = find_primary(self._members.tasks, context.nodes.get)
+        if primary is None or primary.slot_id not in outdated or not active_policy(context.service).parallelism:
+            return None
+        earliest = context.now - progress_deadline_s(context.service)
+        is_switching = any(rollout.since(slot) > earliest for slot in rollout.slots(SlotUpdatePhase.SWITCHING))
+        return primary.slot_id if len(outdated) > 1 or is_switching else None
+
+    def _select_by_readiness(self, switch: Sequence[SlotId], rollout: RollingUpdateSlots) -> Sequence[SlotId]:
         outdated, switching = rollout.slots(SlotUpdatePhase.OUTDATED), rollout.slots(SlotUpdatePhase.SWITCHING)
         if not outdated or not self._missing:
             return switch
@@ -114,6 +148,11 @@ class MemberGuard:
     def _update_waits(self) -> bool:
         """Whether the update waits for missing members. An update that stops all members at once does not."""
         return bool(active_policy(self._context.service).parallelism) and not self._is_update_overridden
+
+    @property
+    def _awaits_primary(self) -> bool:
+        service = self._context.service
+        return self._context.lacks_primary and self._update_waits and not is_rollback(service)
 
     @property
     def _is_update_overridden(self) -> bool:

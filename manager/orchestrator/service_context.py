@@ -25,6 +25,7 @@ from swarmpy.model.spec.service_spec import RestartPolicy
 from swarmpy.model.states import TaskState
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.hook import is_hook_job
+from swarmpy.model.workload.primary import lacks_primary
 from swarmpy.model.workload.restart import RestartDecision, plan_restart
 from swarmpy.model.workload.rollout_progress import rollout_stage
 from swarmpy.model.workload.run_once import restart_policy, runs_once
@@ -127,6 +128,10 @@ class ServiceContext:
             is_silent=self._is_silent,
             served_ports=lambda: previously_served_ports(self._view(), self.service),
         )
+
+    @cached_property
+    def lacks_primary(self) -> bool:
+        return lacks_primary(self.service, self.tasks(), self.nodes.get)
 
     @cached_property
     def excused_until(self) -> float:

@@ -35,6 +35,7 @@ def command_job(
         command=task.container.command if task.runtime is Runtime.CONTAINER else (),  # the entrypoint
         args=tuple(command),
         healthcheck=Healthcheck(test=("NONE",)),
+        primary=None,
         readiness=None,
         mounts=tuple(_with_source_of(service, slot, mount) for mount in task.container.mounts),
     )

@@ -34,6 +34,7 @@ from swarmpy.model.networking.route_options import IDENTITY_HEADERS, split_heade
 from swarmpy.model.reports.urls import NON_HTTP_PORTS, is_web_port
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.workload.primary import has_primary_check
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.smoke_test import is_server_error, is_working
 from swarmpy.model.workload.task import Task
@@ -102,7 +103,8 @@ def _smoke_test(view: StoreView, service: Service, tasks: Sequence[Task], refere
     """Return the smoke test that compares a new task with `reference`; None if the user has set other update checks."""
     spec = service.effective_spec
     is_judged_by_traffic = service.spec_version > 1 and spec.release.has_limits
-    test = None if spec.mode.kind.is_job or is_judged_by_traffic else first_request(spec)
+    may_refuse = spec.mode.kind.is_job or has_primary_check(spec)  # a standby need not serve requests
+    test = None if may_refuse or is_judged_by_traffic else first_request(spec)
     if test is None:
         return None
     newest_first = sorted(tasks, key=lambda task: task.created_at, reverse=True)

@@ -78,6 +78,8 @@ class QuoteMasker:
             status = replace(status, local_restarts=replace(history, error=self._mask_error(view, task, history)))
         if status.reason == Reason.CHECK_PROGRAM_MISSING:  # the program's name is a word of the check
             status = replace(status, message=self.mask(view, task, status.message, is_from_node=True))
+        if status.primary_output:
+            status = replace(status, primary_output=self.mask(view, task, status.primary_output))
         # Any other text of a task that is not running is the node's own error. While ports are closed, it names them.
         fails_check = status.reason in (Reason.NOT_HEALTHY_YET, Reason.UNHEALTHY)
         names_ports = bool(status.closed_ports) or status.reason == Reason.AWAITS_LISTENER
@@ -148,7 +150,9 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> _
             return None
         sent = list(_read_archives(view, container))
     configs = b"\n".join(_read_config(view, reference.payload) for reference in container.configs)
-    checks = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
+    checks = (
+        check.test for check in (container.healthcheck, container.readiness, container.primary) if check is not None
+    )
     commands = _command_lines((*container.command, *container.args), *checks)
     texts = (*commands, configs[:_MAX_ARCHIVED_BYTES].decode(errors="replace"))
     values += (text for archive in sent for text in archive or ())

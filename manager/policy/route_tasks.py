@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Iterator
 from msgspec.structs import replace
 
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
+from swarmpy.manager.policy.primaries import primary_task
 from swarmpy.manager.policy.routes import find_auth_service
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
@@ -64,10 +65,10 @@ def _firewall_problems(view: StoreView, node_ids: Iterable[str]) -> dict[str, st
 
 def serving_tasks(view: StoreView, service: Service) -> Iterator[tuple[Task, PortAliases]]:
     """Yield the tasks that load balancers know, each with the aliases of its ports."""
-    aliases = aliases_by_version(view, service)
+    aliases, primary = aliases_by_version(view, service), primary_task(view, service.id)
     for task in view.find(TASKS, "service_id", service.id):
         node = view.get(NODES, task.node_id) if task.is_discoverable else None
-        if is_reachable(node) and not is_withheld(service, task):
+        if is_reachable(node) and not is_withheld(service, task) and (task.primary_claim is None or task is primary):
             yield task, aliases.get(task.spec_version, {})
 
 

@@ -92,7 +92,13 @@ def next_action(view: StoreView, raft: RaftStatus, now_s: float, leader_since_s:
             if action := turn.next_action(leader_since_s):
                 return action
     queued = ((node, reboot) for node, reboot in reboots if reboot.step is RebootStep.QUEUED)
-    return _dequeue(view, sorted(queued, key=lambda pair: turn_order(pair[0], raft)), now_s)
+    ordered = sorted(queued, key=lambda pair: (_has_primary(view, pair[0]), turn_order(pair[0], raft)))
+    return _dequeue(view, ordered, now_s)
+
+
+def _has_primary(view: StoreView, node: Node) -> bool:
+    """Return whether a node runs a service's primary. Such a node goes last, so that the role moves only once."""
+    return any(task.claims_primary for task in view.find(TASKS, "node_id", node.id))
 
 
 def _dequeue(view: StoreView, queued: Sequence[tuple[Node, NodeReboot]], now_s: float) -> SetReboot | None:

@@ -129,6 +129,9 @@ def check_programs(requirements: NodeRequirements, info: NodeInfo) -> PendingRea
     is_merged = any(directory.data_volume for directory in requirements.version.sent_directories)  # COMPAT(0.11.0)
     if is_merged and version_key(info.node.description.engine_version) <= version_key(features.LAST_RELEASE):
         return _OUTDATED  # it would mount another volume over the data
+    has_primary = requirements.version.task.container.has_primary_check  # COMPAT(0.11.0)
+    if has_primary and version_key(info.node.description.engine_version) <= version_key(features.LAST_RELEASE):
+        return _OUTDATED  # it would not run the check, so a standby would get traffic
     faults = info.node.description.program_faults
     if not faults or not (blocking := blocking_faults(faults, requirements.version.task)):
         return None

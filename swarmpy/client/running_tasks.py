@@ -36,7 +36,7 @@ def is_running(task: Task) -> bool:
 
 
 def rank_tasks(tasks: Iterable[Task], slot: str = "") -> list[Task]:
-    """Return the running tasks that are not being stopped: the ready ones first, then by slot.
+    """Return the running tasks that are not being stopped: a primary first, then the ready ones, by slot.
 
     Args:
         slot: keep only this slot number or, of a global service, node id prefix.
@@ -46,7 +46,15 @@ def rank_tasks(tasks: Iterable[Task], slot: str = "") -> list[Task]:
         return slot in ("", str(task.slot)) if task.slot else task.pinned_to.startswith(slot)
 
     found = (task for task in tasks if task.is_wanted and is_running(task) and is_in_slot(task))
-    return sorted(found, key=lambda task: (not task.is_endpoint, task.slot_id, -task.created_at))
+    return sorted(
+        found,
+        key=lambda task: (
+            -task.primary_rank * task.claims_primary,
+            not task.is_endpoint,
+            task.slot_id,
+            -task.created_at,
+        ),
+    )
 
 
 async def find_running_tasks(

@@ -28,6 +28,7 @@ from swarmpy.model.storage.services.first_start import (
     half_initialized_tasks,
 )
 from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.primary import describe_missing_primary, lacks_primary
 from swarmpy.model.workload.retries import describe_given_up, is_retried
 from swarmpy.model.workload.rollout_progress import (
     awaited_action,
@@ -211,6 +212,8 @@ class ProgressTracker:
         stopping = self._stopping_tasks({slot.slot_id for slot in shown})
         converged = done == wanted == len(shown) and not has_stage_left and not stopping and not self._keeps_old_tasks()
         note = self._service.allocation_problem or self._node_wait() or describe_wait(self._service)
+        if converged and lacks_primary(self._service, self._tasks.values(), self._nodes.get):
+            note = note or describe_missing_primary(self._tasks.values())
         at_rest = len(shown) == wanted and all(slot.done or slot.given_up for slot in shown)
         return Progress(
             service_id=self._service.id,

@@ -125,6 +125,7 @@ _FILE: Final = _field_keys("secrets.")
 EXTENSION_SETTINGS: Final[Keys] = {
     **_field_keys("x-swarmpy."),
     "readiness": _HEALTHCHECK,
+    "primary": _HEALTHCHECK,
     "routes": CollectionItemSchema(_field_keys("x-swarmpy.routes.")),
     "update": _field_keys("x-swarmpy.update."),
     "before_update": _HOOK,

@@ -12,6 +12,7 @@ from swarmpy.model.reports.task_counts import TaskCounts, count_tasks
 from swarmpy.model.spec.config import Config
 from swarmpy.model.spec.secret import Secret
 from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.primary import find_primary, role_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -86,6 +87,11 @@ class ClusterMirror:
                 service, self.tasks_of(service.id), self.nodes.get, self.nodes.values
             )
         return self._counts[service.id]
+
+    def role(self, task: Task) -> str:
+        """Return `primary` or `standby` for a task with a primary check."""
+        tasks = () if task.primary_claim is None else self.tasks_of(task.service_id)
+        return role_of(task, find_primary(tasks, self.nodes.get))
 
     def node_name(self, node_id: str) -> str:
         """Return a node's name, or its id if it has none or was removed."""

@@ -237,6 +237,7 @@ def _container(container: ContainerSpec, runtime: Runtime) -> Document:
         Configs=[_file_reference_document(config, "Config") for config in container.configs],
         Healthcheck=healthcheck_document(container.healthcheck),
         Readiness=healthcheck_document(container.readiness),
+        Primary=healthcheck_document(container.primary),
         Ulimits=ulimits_document(container.ulimits),
         Isolation=None if container.isolation == DEFAULT_ISOLATION else isolation_document(container.isolation),
     )

@@ -130,6 +130,7 @@ def _parse_container(spec: JsonObject) -> ContainerSpec:
     container = ContainerSpec(
         healthcheck=parse_healthcheck(spec.get_object("Healthcheck")),
         readiness=parse_healthcheck(spec.get_object("Readiness")),
+        primary=parse_healthcheck(spec.get_object("Primary")),
         hosts=tuple(entry for line in spec.get_strings("Hosts") for entry in _parse_hosts_line(line)),
         mounts=tuple(map(parse_mount_entry, spec.get_objects("Mounts"))),
         secrets=tuple(_parse_file_reference(row, "Secret") for row in spec.get_objects("Secrets")),

@@ -36,7 +36,7 @@ PROJECT_ROUTES: Final = (
     "/images/{name:.+}/history",
 )
 """The allowed route prefixes. Images are shared between projects, so they can be pulled but not modified."""
-_SERVICES_ONLY: Final = ("readiness", "secrets", "configs")
+_SERVICES_ONLY: Final = ("readiness", "primary", "secrets", "configs")
 _CONTAINER_FIELDS: Final = {
     *(row.name for row in fields_of(ContainerSpec) if row.deployer is Deployer.FREE and row.name not in _SERVICES_ONLY),
     *("image", "hostname", "labels", "ulimits"),

@@ -75,7 +75,7 @@ class EndpointTable:
 
     def overlay_backends(self, service_id: str) -> tuple[Backend, ...]:
         """Return a service's backends for a client on an overlay network, avoiding nodes that overlays cannot reach."""
-        if not self._blocked_overlays:
+        if not self._blocked_overlays or self.has_primary(service_id):
             return self.backends(service_id)
         backends = self._by_service.get(service_id, ())
         avoided = avoided_backends(backends, self.unreachable_nodes | self._blocked_overlays, self.neighbours.rows)
@@ -84,6 +84,16 @@ class EndpointTable:
     def members(self, service_id: str) -> tuple[Backend, ...]:
         """Return a service's backends, including last resorts and those on nodes that this node cannot reach."""
         return _serving(self._by_service.get(service_id, ()))
+
+    def has_primary(self, service_id: str) -> bool:
+        """Return whether a primary check chooses the service's backend."""
+        return (service := self._services.get(service_id)) is not None and service.has_primary
+
+    def standbys(self, service_id: str) -> tuple[Backend, ...]:
+        """Return a service's backends that have a primary check, and are not the primary."""
+        return tuple(
+            backend for backend in self._by_service.get(service_id, ()) if backend.standby and not backend.canary
+        )
 
     def starting_last_resorts(self, service_id: str) -> tuple[Backend, ...]:
         """Return the tasks that other tasks may reach while a service has no backend. They have no node address."""
@@ -100,9 +110,14 @@ class EndpointTable:
         )
 
     def avoided(self, service_id: str) -> Sequence[Backend]:
-        """Return a service's backends that get no traffic from this node, because it cannot reach their nodes."""
+        """Return a service's backends that get no traffic from this node, because it cannot reach their nodes.
+
+        Nothing can replace a primary, so it is avoided only by its own node, once it has given up its claim.
+        """
         if not self.unreachable_nodes:
             return ()
+        if self.has_primary(service_id):
+            return [backend for backend in self.members(service_id) if backend.task_id in self.unreachable_nodes]
         return avoided_backends(self._by_service.get(service_id, ()), self.unreachable_nodes, self.neighbours.rows)
 
     def _reachable(self, service_id: str) -> Sequence[Backend]:

@@ -430,12 +430,17 @@ class EdgeController:
                 endpoints = EndpointTable()
                 endpoints.apply(await asyncio.to_thread(self._saved_endpoints))
             expecting_task = {key for key, service in endpoints.services.items() if service.expects_task}
-            desired = desired_contents(table, endpoints.backends, current, expecting_task, self._unresponsive)
+            with_primary = {key for key, service in endpoints.services.items() if service.has_primary}
+            desired = desired_contents(
+                table, endpoints.backends, current, expecting_task, self._unresponsive, with_primary
+            )
             desired = desired.with_health(is_cut_off=current.is_cut_off)
             self._health.set_ports(ready_ports(table, endpoints.backends))
             # Load the certificates first, because the node's health check passes as soon as the maps are loaded.
             await self._sync_certificates(state)
             await self._sync_contents(current, desired)
+            if former := [server for server in _newly_disabled(current, desired) if server.service_id in with_primary]:
+                await self._api.execute(("shutdown", "sessions", "server", server.path) for server in former)
             if avoided := _newly_avoided(current, desired, endpoints):
                 await retry_stalled_requests(self._api, avoided)
             current, self._loaded = desired, state
@@ -541,9 +546,13 @@ def _wanted_certificates(state: EdgeState) -> dict[str, Certificate]:
     return certificates
 
 
+def _newly_disabled(before: HaproxyContents, after: HaproxyContents) -> list[Server]:
+    return [server for server, on in before.servers.items() if on and not after.servers[server]]
+
+
 def _newly_avoided(before: HaproxyContents, after: HaproxyContents, endpoints: EndpointTable) -> list[Server]:
     """Return the servers that were just disabled because their node is unreachable."""
-    disabled = [server for server, on in before.servers.items() if on and not after.servers[server]]
+    disabled = _newly_disabled(before, after)
     service_ids = {server.service_id for server in disabled}
     avoided = {backend.task_id for service_id in service_ids for backend in endpoints.avoided(service_id)}
     return [server for server in disabled if server.task_id in avoided]

@@ -133,6 +133,7 @@ def desired_contents(
     current: HaproxyContents,
     expecting_task: Container[str] = (),
     unresponsive: Container[tuple[str, int]] = (),
+    with_primary: Container[str] = (),
 ) -> HaproxyContents:
     """Return what HAProxy should contain. Servers that are no longer needed stay, disabled, to finish their requests.
 
@@ -140,6 +141,7 @@ def desired_contents(
         backends: returns the backends of a service.
         expecting_task: the IDs of the services whose requests wait longer; see `ServiceEndpoint.expects_task`.
         unresponsive: the addresses and ports of tasks on lost nodes, on which no request may be retried.
+        with_primary: the IDs of the services that have a primary. No request is retried on a former primary either.
     """
     slots = _assign_slots(table.routes, range(MAX_ROUTES), current)
     compressed = [f"{route_id}/gzip" for route_id in slots if table.routes[route_id].spec.compress]
@@ -168,6 +170,7 @@ def desired_contents(
     # A request that HAProxy retries after a task has crashed would fail at once in a backend without servers. So a
     # route's last servers stay enabled until the route has new servers. New requests wait instead of reaching them.
     last = (server for server, on in current.servers.items() if on and server.route_id in waiting)
+    last = (server for server in last if server.service_id not in with_primary)
     servers.update((server, True) for server in last if (server.address, server.port) not in unresponsive)
     slot_map = {key: str(slot) for key, slot in (slots | gzip_slots).items()}
     maps = {**table.maps, "slots": slot_map, "waiting": waiting, "latency": latency, "sticky": sticky}

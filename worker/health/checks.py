@@ -1,4 +1,4 @@
-"""Parsing and validation of a task's health and readiness checks from its spec."""
+"""Parsing and validation of a task's health, readiness and primary checks from its spec."""
 
 from __future__ import annotations
 
@@ -62,12 +62,13 @@ class TaskHealthChecks:
 
     `health` must pass before the task becomes RUNNING, and the task is unhealthy if it fails. `readiness` only affects
     routing. If the task has either check, `ports` probes the remaining TCP ports, only to report those that have no
-    listener.
+    listener. `primary` decides whether the task claims to be its service's primary.
     """
 
     health: HealthCheckConfig | None = None
     readiness: HealthCheckConfig | None = None
     ports: HealthCheckConfig | None = None
+    primary: HealthCheckConfig | None = None
 
     def tcp_port(self, target: int) -> HostPort | None:
         """Return the host port at which the checks probe a TCP target port; None if they do not probe it."""
@@ -102,11 +103,17 @@ def build_health_plan(
         "readiness check",
         any_port=any_port,
     )
+    primary = _parse_check(
+        _merge_with_defaults(container.primary, defaults=DEFAULT_READINESS),
+        host_ports,
+        "primary check",
+        any_port=any_port,
+    )
     if readiness is None and health is None:
-        return TaskHealthChecks(readiness=_port_check(host_ports, exposed))
+        return TaskHealthChecks(readiness=_port_check(host_ports, exposed), primary=primary)
     checked = {port.target for check in (health, readiness) if check is not None for port in check.ports}
     others = tuple(port for port in host_ports if port.transport is Transport.TCP and port.target not in checked)
-    return TaskHealthChecks(health, readiness, _port_check(others, exposed))
+    return TaskHealthChecks(health, readiness, _port_check(others, exposed), primary)
 
 
 def _port_check(ports: tuple[HostPort, ...], exposed: frozenset[int]) -> HealthCheckConfig | None:

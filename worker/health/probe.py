@@ -21,6 +21,8 @@ from swarmpy.worker.machine.listening_ports import Listener
 TIMED_OUT: Final = -1
 """The exit code of a check that timed out."""
 NOT_RUN_PREFIX: Final = "the check could not be run: "
+_SHELL_ERRORS_FROM: Final = 126
+"""From this exit code on, a shell could not run the program, or a signal has ended it."""
 _INITIAL_DELAY_S: Final = 0.050
 _FIRST_OUTPUT_HOLD_S: Final = 2.0
 _MAX_OUTPUT_HOLD_S: Final = 300.0
@@ -56,6 +58,13 @@ class ProbeResult:
     @property
     def exit_code(self) -> int:
         return self.code if self.code is not None else int(not self.passed)
+
+    @property
+    def is_negative(self) -> bool:
+        """Whether the task has said no, by an exit code, a status or a refused connection, rather than nothing."""
+        has_exited = self.code is not None and 0 < self.code < _SHELL_ERRORS_FROM
+        has_run = not (self.is_nodes_fault or self.missing_program)
+        return not self.passed and has_run and (has_exited or bool(self.http_status or self.refused))
 
 
 def not_run_result(cause: str, *, is_nodes_fault: bool) -> ProbeResult:

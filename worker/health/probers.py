@@ -85,15 +85,15 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
     outcome = await http_get(*target, dict(check.headers), check.timeout_s, reads_location=check.reads_location)
     request, status, error = f"GET {check.path}", outcome.status, outcome.error
     if status:
-        return ProbeResult(
-            200 <= status < 400, f"{request}: status {status}", http_status=status, location=outcome.location
-        )
+        output = f"{request}: status {status}{_unavailable_reason(outcome.line) if status == 503 else ''}"
+        return ProbeResult(200 <= status < 400, output, http_status=status, location=outcome.location)
     if isinstance(error, TimeoutError):
         output = f"no response to {request} within {check.timeout_s:g} s"
         # A server that has begun with anything but a status line speaks another protocol, and is not merely slow.
         return ProbeResult(False, output, code=TIMED_OUT, is_unanswered=b"HTTP".startswith(outcome.line))
     if isinstance(error, OSError) and not outcome.is_connected:
-        return ProbeResult(False, _describe_connect_error(port, error), is_unanswered=True)
+        refused = frozenset([port.target_port] if isinstance(error, ConnectionRefusedError) else ())
+        return ProbeResult(False, _describe_connect_error(port, error), refused=refused, is_unanswered=True)
     if error is not None:
         is_reset = isinstance(error, OSError)
         return ProbeResult(False, f"{request}: {error}", is_unanswered=is_reset, is_closed=is_reset)
@@ -102,6 +102,12 @@ async def probe_http(check: HealthCheckConfig, address: str) -> ProbeResult:
         return ProbeResult(False, output, is_unanswered=True, is_closed=True)
     shown = outcome.line[:_MAX_QUOTED_LENGTH].decode("latin-1").strip()
     return ProbeResult(False, f"{request}: the response is not HTTP: {shown!r}")
+
+
+def _unavailable_reason(status_line: bytes) -> str:
+    """Return the reason phrase of a 503 response as a suffix, unless it only says that the service is unavailable."""
+    phrase = status_line.partition(b"503")[2].decode("latin-1").strip()[:_MAX_QUOTED_LENGTH]
+    return f": {phrase}" if phrase and not phrase.lower().endswith("unavailable") else ""
 
 
 def _describe_connect_error(port: HostPort, error: OSError) -> str:

@@ -242,6 +242,7 @@ class ClusterComponents:
         lag = EventLoopLagMonitor()
         metrics = MetricsEndpoint(self._runtime, self.session, self.endpoints, self.edge, self._peers, lag)
         self.runner.follow_down_tasks(self.endpoints.set_down_tasks)
+        self.runner.contact.follow_revision(self.endpoints.known_revision)
         self.runner.drain(0, ())  # reset the applied endpoints revision, which may be from a previous cluster
         with self._runtime.use_name_server(self._name_server):
             async with (

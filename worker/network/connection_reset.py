@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Final, NamedTuple, TypeVar
 
 from swarmpy.errors import Code, precondition
+from swarmpy.model.networking.endpoints import EPHEMERAL_PORTS
 from swarmpy.util.clock import Clock
 from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.machine.namespace import open_in
@@ -52,8 +53,11 @@ class LocalNamespace(NamedTuple):
 
     path: Path | None
     networks: tuple[str, ...] = ()
+    service_id: str = ""
 
     def reaches(self, address: TaskAddress) -> bool:
+        if self.service_id and self.service_id == address.service_id and not address.vip:
+            return False  # the members' direct connections to each other do not follow the primary
         return bool(address.port) or address.network_id in self.networks
 
 
@@ -115,7 +119,12 @@ class KernelConnections:
             SwarmError: the kernel's tables cannot be read, or it cannot abort sockets.
         """
         with _os_errors():
-            return await asyncio.to_thread(self._reset, addresses)
+            return await asyncio.to_thread(self._reset, addresses, _abort_sockets)
+
+    async def reset_clients(self, addresses: Collection[TaskAddress]) -> int:
+        """Like `reset`, but only for the connections that may have been opened to the tasks' service."""
+        with _os_errors():
+            return await asyncio.to_thread(self._reset, addresses, _abort_clients)
 
     async def redirect_connects(self, addresses: Collection[TaskAddress]) -> int:
         """Make tasks' unanswered connection attempts to these addresses try another backend, and return their number.
@@ -147,9 +156,9 @@ class KernelConnections:
                 sockets[address] = open_in(None if address.port else namespace.path, probe_socket)
         return sockets
 
-    def _reset(self, addresses: Collection[TaskAddress]) -> int:
+    def _reset(self, addresses: Collection[TaskAddress], abort: Callable[[list[TaskAddress]], int]) -> int:
         count = _reset_forwarded(addresses) if self._forwards_ports else 0
-        return count + sum(aborted for _, aborted in _in_each(self._namespaces, addresses, _abort_sockets))
+        return count + sum(aborted for _, aborted in _in_each(self._namespaces, addresses, abort))
 
 
 def _in_each(
@@ -177,6 +186,22 @@ def _abort_sockets(addresses: Collection[TaskAddress]) -> int:
         for _, connection in found:
             sockets.abort(connection)
     return len(found)
+
+
+def _abort_clients(addresses: Collection[TaskAddress]) -> int:
+    with TcpSockets() as sockets:
+        found = [
+            connection for address, connection in _sockets_to(sockets, addresses) if _is_client(address, connection)
+        ]
+        for connection in found:
+            sockets.abort(connection)
+    return len(found)
+
+
+def _is_client(address: TaskAddress, connection: TcpConnection) -> bool:
+    """Return whether the service's name may have led to a task. Without a VIP, it resolves to the task's address."""
+    host, port = connection.peer
+    return host == address.vip if address.vip else bool(address.port) or port not in EPHEMERAL_PORTS
 
 
 def _redirect_connects(addresses: Collection[TaskAddress]) -> int:

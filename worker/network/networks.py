@@ -51,7 +51,7 @@ from swarmpy.worker.network.lost_tasks import LostTaskMonitor
 from swarmpy.worker.network.mesh.guard_sync import MeshGuardSync
 from swarmpy.worker.network.mesh.layout import MeshLayout
 from swarmpy.worker.network.peers.overlay import OverlayProber
-from swarmpy.worker.network.pending_connects import PendingConnectSweeper
+from swarmpy.worker.network.pending_connects import ConnectionSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, StoredNetwork, TaskNetworkConfigStore
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
@@ -146,10 +146,17 @@ class NodeNetworks:
         address = str(config.data_address)
         self.lost_tasks: LostTaskMonitor = LostTaskMonitor(lambda: self.kernel_sync.view, self._task_connections, clock)
         self.kernel_sync: KernelNetworkSync = KernelNetworkSync(address, self._records, clock, self._on_view_changed)
-        self._pending_connects = PendingConnectSweeper(
+        self._pending_connects = ConnectionSweeper(
             lambda: self.kernel_sync.view.avoided_addresses(),  # noqa: PLW0108  # the view is replaced
             lambda addresses: self._task_connections().redirect_connects(addresses),
             clock,
+            "pending connects",
+        )
+        self._former_primaries = ConnectionSweeper(
+            lambda: self.kernel_sync.view.former_primaries(),  # noqa: PLW0108  # the view is replaced
+            lambda addresses: self._task_connections().reset_clients(addresses),
+            clock,
+            "former primary",
         )
         self._problems_checked = asyncio.Event()
         self._guards = MeshGuardSync(
@@ -217,6 +224,7 @@ class NodeNetworks:
             group.create_task(self._relay_checks())
             group.create_task(self.lost_tasks.run(is_restarted=is_restarted))
             group.create_task(self._pending_connects.run())
+            group.create_task(self._former_primaries.run())
             if self.publishing is not None:
                 group.create_task(self.publishing.run(self))
 
@@ -234,13 +242,15 @@ class NodeNetworks:
         self.lost_tasks.wake()
         self._guards.wake()
         self._pending_connects.wake()
+        self._former_primaries.wake()
 
     def _task_connections(self) -> KernelConnections:
-        # Imported lazily, because it is needed only after a node has been lost.
+        # Imported lazily, because it is needed only after a node has been lost, or a primary has changed.
         from swarmpy.worker.network.connection_reset import KernelConnections, LocalNamespace
 
         namespaces = (
-            LocalNamespace(self._config.namespace(w.task_id), w.networks) for w in self._records.rows.values()
+            LocalNamespace(self._config.namespace(w.task_id), w.networks, w.service_id)
+            for w in self._records.rows.values()
         )
         address = str(self._config.data_address)
         return KernelConnections(namespaces, address, self._clock, forwards_ports=self.publishing is not None)

@@ -8,6 +8,9 @@ task until the program gives up:
     a task's address   aborting the socket               the program tries the next address of its DNS response
 
 Established connections may recover, and are left to `lost_tasks`.
+
+A second instance of the loop resets the connections to a former primary, including those that are opened to it until
+the kernel's tables have changed.
 """
 
 from __future__ import annotations
@@ -29,14 +32,13 @@ last comes after cached DNS responses have expired.
 _log = structlog.get_logger()
 
 
-class PendingConnectSweeper:
-    """Redirects or aborts the connections that local tasks are still trying to open to unreachable tasks.
-
-    It checks for such connections for a few seconds each time another task becomes unreachable.
+class ConnectionSweeper:
+    """Redirects or aborts the connections to a task, for a few seconds after it has stopped getting new traffic.
 
     Args:
         avoided: returns the addresses of the tasks that get no new traffic.
-        redirect: rescues the pending connects to some addresses, and returns how many there were.
+        redirect: handles the connections to some addresses, and returns how many there were.
+        kind: names those connections in the log.
     """
 
     def __init__(
@@ -44,7 +46,9 @@ class PendingConnectSweeper:
         avoided: Callable[[], frozenset[TaskAddress]],
         redirect: Callable[[Collection[TaskAddress]], Awaitable[int]],
         clock: Clock,
+        kind: str,
     ) -> None:
+        self._kind = kind
         self._avoided = avoided
         self._redirect = redirect
         self._clock = clock
@@ -52,29 +56,31 @@ class PendingConnectSweeper:
         self._problem = ""
 
     def wake(self) -> None:
-        """Check for newly unreachable tasks. Call this when the endpoints or the unreachable nodes change."""
+        """Check for newly avoided tasks. Call this when the endpoints or the unreachable nodes change."""
         self._wake.set()
 
     async def run(self) -> None:
         """Run until cancelled. While there is nothing to redirect, the loop waits for `wake` without a timer."""
         known: frozenset[TaskAddress] = frozenset()
+        recent: frozenset[TaskAddress] = frozenset()
         delays_s: list[float] = []
         while True:
             self._wake.clear()
             before, known = known, self._avoided()
+            recent = (known - before) | (recent & known if delays_s else frozenset())
             if known - before:
                 delays_s = [*SWEEP_DELAYS_S]
-            if not known or not delays_s:
+            if not recent:
                 await self._wake.wait()
                 continue
-            await self._sweep(known)
+            await self._sweep(recent)
             await self._clock.sleep(delays_s.pop(0))
 
     async def _sweep(self, addresses: Collection[TaskAddress]) -> None:
         try:
             if count := await self._redirect(addresses):
-                _log.info("pending_connects_redirected", connections=count)
+                _log.info("connections_swept", kind=self._kind, connections=count)
         except SwarmError as error:
             if error.message != self._problem:
-                _log.warning("pending_connects_redirect_failed", error=error.message)
+                _log.warning("connection_sweep_failed", kind=self._kind, error=error.message)
             self._problem = error.message

@@ -31,7 +31,7 @@ class TaskAddress(NamedTuple):
     """An address at which a task accepts TCP connections.
 
     It is either one `port` on the task's node, or the task's own address on a network, with all ports. `vip` is the VIP
-    of the task's service on that network, if any.
+    of the task's service on that network, if any. `service_id` is set only for a former primary.
     """
 
     task_id: str
@@ -39,6 +39,7 @@ class TaskAddress(NamedTuple):
     port: int = 0
     network_id: str = ""
     vip: str = ""
+    service_id: str = ""
 
 
 @dataclass(slots=True)
@@ -87,6 +88,7 @@ class NetworkView:
         self._nodes: dict[str, NodeAddress] = {}
         self._host_ports: dict[str, TaskHostPorts] = {}
         self._suspects: set[TaskAddress] = set()
+        self._had_clients: dict[str, set[str]] = {}  # the present and former primaries, by service
         self._pending = PendingNetworkChanges()
         self.is_known = False
 
@@ -105,10 +107,33 @@ class NetworkView:
         self._update_host_ports(update)
         self._refresh_tasks(change.moves.tasks)
         self._rebuild_vips(self._affected_services(change))
+        self._track_primaries(change.changed | change.removed)
 
     def set_unreachable_nodes(self, node_ids: frozenset[str]) -> None:
         """Replace the set of nodes that this node cannot reach."""
         self._rebuild_vips(self._table.set_unreachable_nodes(node_ids).changed)
+
+    def _track_primaries(self, service_ids: Iterable[str]) -> None:
+        table = self._table
+        for service_id in service_ids:
+            known = self._had_clients.pop(service_id, None)
+            if not table.has_primary(service_id):
+                continue
+            if known is None:  # any task may have been the primary before this worker started
+                known = {row.task_id for row in table.neighbours.of_service(service_id)}
+                known.update(backend.task_id for backend in table.standbys(service_id))
+            existing = {task_id for task_id in known if task_id in table.neighbours.rows or task_id in self._host_ports}
+            self._had_clients[service_id] = existing.union(backend.task_id for backend in table.members(service_id))
+
+    def former_primaries(self) -> frozenset[TaskAddress]:
+        """Return the addresses of the tasks that may have been their service's primary, and are not now."""
+        found: set[TaskAddress] = set()
+        for service_id, task_ids in self._had_clients.items():
+            former = task_ids.difference(backend.task_id for backend in self._table.backends(service_id))
+            rows = filter(None, map(self._table.neighbours.rows.get, former))
+            addresses = self._addresses_of(rows, filter(None, map(self._host_ports.get, former)))
+            found.update(address._replace(service_id=service_id) for address in addresses)
+        return frozenset(found)
 
     def avoided_addresses(self) -> frozenset[TaskAddress]:
         """Return the addresses of the tasks that get no new traffic, because their nodes are unreachable."""
@@ -156,17 +181,21 @@ class NetworkView:
 
     def _addresses_on(self, node_ids: Collection[str]) -> Iterator[TaskAddress]:
         """Yield the addresses at which this node reaches the tasks on these nodes."""
-        if not node_ids:
-            return
-        for row in self._table.neighbours.rows.values():
-            if row.node_id in node_ids:
-                vips = self._vips_by_service.get(row.service_id, {})
-                for attached in row.addresses:
-                    yield TaskAddress(
-                        row.task_id, attached.address, 0, attached.network_id, str(vips.get(attached.network_id, ""))
-                    )
-        for task in self._host_ports.values():
-            for port in task.ports if task.node_id in node_ids else ():
+        if node_ids:
+            rows = (row for row in self._table.neighbours.rows.values() if row.node_id in node_ids)
+            yield from self._addresses_of(rows, (row for row in self._host_ports.values() if row.node_id in node_ids))
+
+    def _addresses_of(
+        self, rows: Iterable[endpoints.Neighbour], host_ports: Iterable[TaskHostPorts]
+    ) -> Iterator[TaskAddress]:
+        for row in rows:
+            vips = self._vips_by_service.get(row.service_id, {})
+            for attached in row.addresses:
+                yield TaskAddress(
+                    row.task_id, attached.address, 0, attached.network_id, str(vips.get(attached.network_id, ""))
+                )
+        for task in host_ports:
+            for port in task.ports:
                 address = port.reached_at(task.node_addr)
                 # Skip a port that another node has bound to loopback: here, that address would mean this node.
                 is_reachable = address == task.node_addr or not address.startswith("127.")
@@ -307,9 +336,10 @@ class NetworkView:
                 chosen = [at for at in listening if at in default] or listening
                 ports.append(VipPort(port, tuple(weighted_cycle((at, reachable[at].canary_weight) for at in chosen))))
         cycle = weighted_cycle((at, backend.canary_weight) for at, backend in default.items())
-        is_updating = self._table.services[service_id].is_updating
+        service = self._table.services[service_id]
+        waits = not backends if service.has_primary else service.is_updating
         loopback_service = service_id if self._table.loops_back(service_id) else ""
-        return Vip(address, tuple(cycle), tuple(ports), service_id if is_updating else "", loopback_service)
+        return Vip(address, tuple(cycle), tuple(ports), service_id if waits else "", loopback_service)
 
     def _addresses(self, backends: Iterable[Backend], network_id: str) -> dict[IPv4Address, Backend]:
         """Return backends by their address on a network. On a node-local network, include only this node's."""

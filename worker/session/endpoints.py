@@ -143,6 +143,10 @@ class EndpointUpdateForwarder:
         for table in tables:
             table.reset(self._report_if_changed)
 
+    def known_revision(self) -> int:
+        """Return the latest revision that this node has received. The data plane keeps it across a worker's restart."""
+        return max(self._expected_revision, self._plane_applied[0])
+
     def subscribe(self, listener: DataPlaneStateListener) -> None:
         self._listeners.append(listener)
 
@@ -204,6 +208,7 @@ class EndpointUpdateForwarder:
         """Have the data plane avoid these tasks of this node, in the same way as those on unreachable nodes.
 
         The kernel's tables and HAProxy avoid only the subset `unhealthy`, which still accepts connections.
+        A task of a service with a primary is avoided even if no other can replace it.
         """
         self._down_tasks = task_ids
         self._unreachable_changed.set()

@@ -108,7 +108,10 @@ def _is_reached_directly(task: Assignment) -> bool:
     """Return whether clients bypass the data plane, through a network or a container's host-mode port.
 
     A process that binds a host port itself is excluded, because it accepts connections until it gets its stop signal.
+    So is a task with a primary check: its clients are disconnected, and other members keep their connections open.
     """
+    if task.version.task.container.has_primary_check:
+        return False
     is_container = task.version.task.runtime is Runtime.CONTAINER
     return bool(task.networks) or (is_container and any(port.mode is PublishMode.HOST for port in task.version.ports))
 

@@ -1,4 +1,4 @@
-"""Health and readiness checks of running tasks, which update their state with the results.
+"""Health, readiness and primary checks of running tasks, which update their state with the results.
 
 `port_monitor.py` probes their ports, and `smoke_tester.py` runs their smoke tests.
 """
@@ -101,6 +101,9 @@ class HealthMonitor:
             machine = HealthCheckStateMachine(plan.readiness, self._clock.monotonic(), passed=health.ready)
             probe = self._runner(tracked, plan.readiness).run
             self._spawn(tracked, run_probe_loop(machine, probe, self._clock, partial(self._on_readiness, tracked)))
+        if plan.primary is not None:
+            self._operations.publish(tracked, save=False, primary_claim=tracked.status.primary_claim or 0)
+            self._spawn(tracked, self._watch_primary(tracked, plan.primary))
         health.has_checks, health.port_check = plan.ports is not None, plan.ports
         if health.awaits_smoke_test and plan.ports is None:
             health.port_check = HealthCheckConfig(HealthCheckKind.TCP)
@@ -124,6 +127,27 @@ class HealthMonitor:
         for monitor in tracked.health.monitors:
             monitor.cancel()
         tracked.health.monitors, tracked.health.port_check = (), None
+        if tracked.status.primary_claim:
+            self._operations.publish(tracked, primary_claim=0)
+
+    async def _watch_primary(self, tracked: TrackedTask, check: HealthCheckConfig) -> None:
+        """Run a task's primary check. A result that is neither a yes nor a no leaves its claim as it is.
+
+        The claim is in the journal, so a restarted worker continues it, and does not outrank a later claim.
+        """
+        runner, outputs = self._runner(tracked, check), OutputThrottle()
+        while True:
+            if tracked.status.state is TaskState.RUNNING:
+                result, claim = await runner.run(), tracked.status.primary_claim
+                if result.passed:
+                    claim = claim or max(1, self._contact.known_revision())
+                elif result.is_negative:
+                    claim = 0
+                verdict = HealthState.HEALTHY if claim else HealthState.UNHEALTHY
+                output = outputs.choose(verdict, "" if claim else result.output, self._clock.monotonic())
+                is_new = claim != tracked.status.primary_claim
+                self._operations.publish(tracked, save=is_new, primary_claim=claim, primary_output=output)
+            await self._clock.sleep(check.interval_s)
 
     async def _watch_health(self, tracked: TrackedTask, check: HealthCheckConfig, *, has_readiness: bool) -> None:
         """Run a task's health check, and act on each result, until the task must stop."""

@@ -6,7 +6,7 @@ while no manager is reachable.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -60,6 +60,7 @@ class ManagerContact:
         self.has_shut_down = self._has_marker(TASKS_STOPPED)
         """Whether swarmpyd has stopped all tasks since the last session. The tasks then wait for a manager."""
         self._writer = BackgroundWriter()
+        self._read_revision: Callable[[], int] | None = None
         self._lost_s = -NEVER if self._has_marker(_WITHOUT_MANAGERS) else NEVER
         self._earliest_s = -NEVER if self.is_lost else clock.monotonic() + FIRST_SESSION_WAIT_S
 
@@ -67,6 +68,14 @@ class ManagerContact:
     def is_lost(self) -> bool:
         """Whether the last session, or the last attempt to open one, has failed."""
         return self._lost_s < NEVER
+
+    def follow_revision(self, read: Callable[[], int]) -> None:
+        """Set the source of `known_revision`. It replaces that of any earlier cluster membership."""
+        self._read_revision = read
+
+    def known_revision(self) -> int:
+        """Return the store revision of the latest endpoints that this node has received; 0 if it has none."""
+        return 0 if self._read_revision is None else self._read_revision()
 
     def record_session(self, heartbeat_period_s: float) -> None:
         """Record that a session with a manager has opened.

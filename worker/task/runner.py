@@ -137,6 +137,8 @@ class TaskRunner:
 
         The listener is needed because no manager can then take those tasks out of load balancing. It replaces any
         earlier listener. Its second argument is the subset that keeps running without passing its health check.
+
+        For a task with a primary check, only that check counts: it is in both sets while it makes no claim.
         """
         self._down_listener = listener
         listener(*self._down_tasks)
@@ -543,14 +545,16 @@ class TaskRunner:
     def _notify_service(self, task: Assignment, before: TaskStatus, after: TaskStatus | None) -> None:
         if after is not None and (tracked := self._tasks.get(task.id)) is not None:
             self._record_start_end(tracked, before)
-        if self.contact.is_lost:
+        if self.contact.is_lost or (after is not None and after.primary_claim != before.primary_claim):
             self._announce_down_tasks()
         if self._events is not None:
             self._events.publish_task_change(task, before, after)
 
     def _announce_down_tasks(self) -> None:
-        unreported = [tracked for tracked in self._tasks.values() if self.contact.is_lost and not tracked.acknowledged]
-        unhealthy = frozenset(tracked.id for tracked in unreported if tracked.health.is_tolerated)
+        ordinary = (tracked for tracked in self._tasks.values() if tracked.status.primary_claim is None)
+        unreported = [tracked for tracked in ordinary if self.contact.is_lost and not tracked.acknowledged]
+        standbys = frozenset(tracked.id for tracked in self._tasks.values() if tracked.status.primary_claim == 0)
+        unhealthy = standbys.union(tracked.id for tracked in unreported if tracked.health.is_tolerated)
         down = unhealthy.union(tracked.id for tracked in unreported if not tracked.status.ready), unhealthy
         if down != self._down_tasks:
             self._down_tasks = down

@@ -1279,6 +1279,7 @@ class ContainerSpec(_message.Message):
     OOM_SCORE_ADJ_FIELD_NUMBER: _builtins.int
     ISOLATION_FIELD_NUMBER: _builtins.int
     OPEN_STDIN_FIELD_NUMBER: _builtins.int
+    PRIMARY_FIELD_NUMBER: _builtins.int
     image: _builtins.str
     workdir: _builtins.str
     user: _builtins.str
@@ -1329,6 +1330,8 @@ class ContainerSpec(_message.Message):
     def ulimits(self) -> _containers.RepeatedCompositeFieldContainer[Global___Ulimit]: ...
     @_builtins.property
     def isolation(self) -> Global___Isolation: ...
+    @_builtins.property
+    def primary(self) -> Global___Healthcheck: ...
     def __init__(
         self,
         *,
@@ -1363,10 +1366,11 @@ class ContainerSpec(_message.Message):
         oom_score_adj: _builtins.int = ...,
         isolation: Global___Isolation | None = ...,
         open_stdin: _builtins.bool = ...,
+        primary: Global___Healthcheck | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_drain_timeout_s", b"_drain_timeout_s", "_stop_grace_period_s", b"_stop_grace_period_s", "drain_timeout_s", b"drain_timeout_s", "healthcheck", b"healthcheck", "isolation", b"isolation", "readiness", b"readiness", "stop_grace_period_s", b"stop_grace_period_s"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_drain_timeout_s", b"_drain_timeout_s", "_stop_grace_period_s", b"_stop_grace_period_s", "drain_timeout_s", b"drain_timeout_s", "healthcheck", b"healthcheck", "isolation", b"isolation", "primary", b"primary", "readiness", b"readiness", "stop_grace_period_s", b"stop_grace_period_s"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drain_timeout_s", b"_drain_timeout_s", "_stop_grace_period_s", b"_stop_grace_period_s", "args", b"args", "cap_add", b"cap_add", "cap_drop", b"cap_drop", "command", b"command", "configs", b"configs", "dns", b"dns", "dns_options", b"dns_options", "dns_search", b"dns_search", "drain_timeout_s", b"drain_timeout_s", "env", b"env", "groups", b"groups", "healthcheck", b"healthcheck", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "read_only", b"read_only", "readiness", b"readiness", "secrets", b"secrets", "stop_grace_period_s", b"stop_grace_period_s", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user", "workdir", b"workdir"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_drain_timeout_s", b"_drain_timeout_s", "_stop_grace_period_s", b"_stop_grace_period_s", "args", b"args", "cap_add", b"cap_add", "cap_drop", b"cap_drop", "command", b"command", "configs", b"configs", "dns", b"dns", "dns_options", b"dns_options", "dns_search", b"dns_search", "drain_timeout_s", b"drain_timeout_s", "env", b"env", "groups", b"groups", "healthcheck", b"healthcheck", "hostname", b"hostname", "hosts", b"hosts", "image", b"image", "init", b"init", "isolation", b"isolation", "labels", b"labels", "mounts", b"mounts", "oom_score_adj", b"oom_score_adj", "open_stdin", b"open_stdin", "primary", b"primary", "read_only", b"read_only", "readiness", b"readiness", "secrets", b"secrets", "stop_grace_period_s", b"stop_grace_period_s", "stop_signal", b"stop_signal", "sysctls", b"sysctls", "tty", b"tty", "ulimits", b"ulimits", "user", b"user", "workdir", b"workdir"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__drain_timeout_s: _TypeAlias = _typing.Literal["drain_timeout_s"]  # noqa: Y015
     _WhichOneofArgType__drain_timeout_s: _TypeAlias = _typing.Literal["_drain_timeout_s", b"_drain_timeout_s"]  # noqa: Y015
@@ -3859,6 +3863,8 @@ class TaskStatus(_message.Message):
     IS_LAST_RESORT_FIELD_NUMBER: _builtins.int
     MISSED_DEADLINES_FIELD_NUMBER: _builtins.int
     KEPT_FILES_FIELD_NUMBER: _builtins.int
+    PRIMARY_CLAIM_FIELD_NUMBER: _builtins.int
+    PRIMARY_OUTPUT_FIELD_NUMBER: _builtins.int
     state: Global___TaskState.ValueType
     at: _builtins.float
     message: _builtins.str
@@ -3880,6 +3886,8 @@ class TaskStatus(_message.Message):
     is_last_resort: _builtins.bool
     missed_deadlines: _builtins.int
     kept_files: Global___KeptFiles.ValueType
+    primary_claim: _builtins.int
+    primary_output: _builtins.str
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -3921,14 +3929,21 @@ class TaskStatus(_message.Message):
         is_last_resort: _builtins.bool = ...,
         missed_deadlines: _builtins.int = ...,
         kept_files: Global___KeptFiles.ValueType = ...,
+        primary_claim: _builtins.int | None = ...,
+        primary_output: _builtins.str = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "_primary_claim", b"_primary_claim", "exit_code", b"exit_code", "local_restarts", b"local_restarts", "primary_claim", b"primary_claim"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code", "_primary_claim", b"_primary_claim", "at", b"at", "closed_ports", b"closed_ports", "error", b"error", "exit_code", b"exit_code", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "host_ports", b"host_ports", "http_status", b"http_status", "image_volumes", b"image_volumes", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "pid", b"pid", "previous_http_status", b"previous_http_status", "primary_claim", b"primary_claim", "primary_output", b"primary_output", "ready", b"ready", "ready_since", b"ready_since", "reason", b"reason", "state", b"state"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
+    _WhichOneofReturnType__primary_claim: _TypeAlias = _typing.Literal["primary_claim"]  # noqa: Y015
+    _WhichOneofArgType__primary_claim: _TypeAlias = _typing.Literal["_primary_claim", b"_primary_claim"]  # noqa: Y015
+    @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__exit_code) -> _WhichOneofReturnType__exit_code | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__primary_claim) -> _WhichOneofReturnType__primary_claim | None: ...
 
 Global___TaskStatus: _TypeAlias = TaskStatus  # noqa: Y015
 
@@ -3990,6 +4005,9 @@ class Task(_message.Message):
     SHARED_DATABASE_FIELD_NUMBER: _builtins.int
     CONTINUES_FIELD_NUMBER: _builtins.int
     IS_LEFT_BEHIND_FIELD_NUMBER: _builtins.int
+    PRIMARY_CLAIM_FIELD_NUMBER: _builtins.int
+    PRIMARY_OUTPUT_FIELD_NUMBER: _builtins.int
+    PRIMARY_RANK_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     service_id: _builtins.str
     spec_version: _builtins.int
@@ -4039,6 +4057,10 @@ class Task(_message.Message):
     """the earlier task whose container's files this task gets, if both are on one node"""
     is_left_behind: _builtins.bool
     """it was replaced while its node was down"""
+    primary_claim: _builtins.int
+    """unset without a primary check, and 0 unless that check says yes"""
+    primary_output: _builtins.str
+    primary_rank: _builtins.int
     @_builtins.property
     def host_ports(self) -> _containers.RepeatedCompositeFieldContainer[Global___HostPort]: ...
     @_builtins.property
@@ -4114,19 +4136,26 @@ class Task(_message.Message):
         shared_database: _builtins.str = ...,
         continues: _builtins.str = ...,
         is_left_behind: _builtins.bool = ...,
+        primary_claim: _builtins.int | None = ...,
+        primary_output: _builtins.str = ...,
+        primary_rank: _builtins.int = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "_primary_claim", b"_primary_claim", "desired_state", b"desired_state", "exit_code", b"exit_code", "local_restarts", b"local_restarts", "primary_claim", b"primary_claim"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "shared_database", b"shared_database", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state", "_exit_code", b"_exit_code", "_primary_claim", b"_primary_claim", "accepts_data", b"accepts_data", "at_most_one", b"at_most_one", "attempts", b"attempts", "attempts_since", b"attempts_since", "closed_ports", b"closed_ports", "continues", b"continues", "crash_times", b"crash_times", "created_at", b"created_at", "desired_reason", b"desired_reason", "desired_state", b"desired_state", "error", b"error", "exit_code", b"exit_code", "follows_unhealthy", b"follows_unhealthy", "half_initialized", b"half_initialized", "has_listened", b"has_listened", "health_action", b"health_action", "hidden_files", b"hidden_files", "hold_until", b"hold_until", "host_ports", b"host_ports", "hostname", b"hostname", "http_status", b"http_status", "id", b"id", "is_initializing", b"is_initializing", "is_last_resort", b"is_last_resort", "is_left_behind", b"is_left_behind", "iteration", b"iteration", "kept_files", b"kept_files", "listening_ports", b"listening_ports", "local_restarts", b"local_restarts", "message", b"message", "missed_deadlines", b"missed_deadlines", "networks", b"networks", "node_id", b"node_id", "not_ready_reason", b"not_ready_reason", "oom_kills", b"oom_kills", "oom_times", b"oom_times", "pending_causes", b"pending_causes", "pending_reason", b"pending_reason", "pid", b"pid", "pinned_to", b"pinned_to", "previous_http_status", b"previous_http_status", "primary_claim", b"primary_claim", "primary_output", b"primary_output", "primary_rank", b"primary_rank", "ready", b"ready", "ready_since", b"ready_since", "restarts", b"restarts", "service_id", b"service_id", "shared_database", b"shared_database", "slot", b"slot", "spec_version", b"spec_version", "state", b"state", "status_at", b"status_at", "status_reason", b"status_reason", "total_restarts", b"total_restarts", "version", b"version", "volume_warning", b"volume_warning"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__desired_state: _TypeAlias = _typing.Literal["desired_state"]  # noqa: Y015
     _WhichOneofArgType__desired_state: _TypeAlias = _typing.Literal["_desired_state", b"_desired_state"]  # noqa: Y015
     _WhichOneofReturnType__exit_code: _TypeAlias = _typing.Literal["exit_code"]  # noqa: Y015
     _WhichOneofArgType__exit_code: _TypeAlias = _typing.Literal["_exit_code", b"_exit_code"]  # noqa: Y015
+    _WhichOneofReturnType__primary_claim: _TypeAlias = _typing.Literal["primary_claim"]  # noqa: Y015
+    _WhichOneofArgType__primary_claim: _TypeAlias = _typing.Literal["_primary_claim", b"_primary_claim"]  # noqa: Y015
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__desired_state) -> _WhichOneofReturnType__desired_state | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__exit_code) -> _WhichOneofReturnType__exit_code | None: ...
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__primary_claim) -> _WhichOneofReturnType__primary_claim | None: ...
 
 Global___Task: _TypeAlias = Task  # noqa: Y015
 

@@ -71,7 +71,7 @@ def format_replicas(service: Service, status: ServiceStatus, *, ready: bool = Tr
     if ready and (rollout_stage(service).has_canaries or awaited_action(service)):
         notes.append("canary" if service.update_status.state is UpdateState.UPDATING else "update paused")
     if ready and service.member_wait is not None:
-        notes.append("waits for a member")
+        notes.append("waits for a member" if service.member_wait.missing else "waits for a primary")
     if ready and (policy := service.spec.autoscaling) is not None and mode.replicas:
         if service.is_idle:
             notes.append("idle")

@@ -34,6 +34,7 @@ from swarmpy.model.states import TaskState, enum_name
 from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.services.shared_volumes import gathering_mounts
 from swarmpy.model.workload.members import describe_wait
+from swarmpy.model.workload.primary import find_primary, role_of
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
@@ -149,6 +150,11 @@ class TaskListing:
         is_held = service.member_wait is not None and task.slot in service.member_wait.held
         return describe_wait(service) if is_held and task.is_endpoint else ""
 
+    def role(self, task: Task) -> str:
+        """Return `primary` or `standby` for a task with a primary check."""
+        others = (other for other in self.tasks if other.service_id == task.service_id)
+        return "" if task.primary_claim is None else role_of(task, find_primary(others, self.nodes.get))
+
     def service_name(self, task: Task) -> str:
         service = self.services.get(task.service_id)
         return service.name if service else task.service_id
@@ -199,6 +205,8 @@ def _row(
     service = listing.services.get(task.service_id)
     if in_table and service is not None and task.is_wanted and is_canary(service, task):
         name += " (canary)"
+    if (role := listing.role(task)) and in_table:
+        name += f" ({role})"
     is_updated = service is not None and task.spec_version != service.spec_version
     if is_updated and reason == task.desired_reason and is_default_table(view.format_) and not view.no_trunc:
         reason = ""  # an update is no error
@@ -215,6 +223,7 @@ def _row(
         "Error": reason if view.no_trunc or not in_table else shorten(reason, REASON_WIDTH),
         "Ports": format_host_ports(task, service),
         "Addresses": ", ".join(network.address for network in task.networks),
+        "Role": role,
         "ExitCode": task.exit_code,
         "Restarts": task.total_restarts,
         "OOMKills": task.oom_kills,

@@ -43,7 +43,7 @@ def abandon_data(session: Session, refs: Sequence[str]) -> int:
 @click.argument("refs", metavar="SERVICE...", nargs=-1, required=True)
 @click.pass_obj
 def proceed(session: Session, refs: Sequence[str]) -> int:
-    """Let updates and operations stop the members of a service although another member is missing.
+    """Let updates and operations stop the members of a service although another member, or a primary, is missing.
 
     Members are replicas with per-slot volumes. If they form a quorum, it may be lost. This applies to the update,
     drains, reboots and volume transfers that are in progress now and to the node that is switching to the mesh, not to
@@ -53,7 +53,7 @@ def proceed(session: Session, refs: Sequence[str]) -> int:
     async def proceed_one(client: Client, ref: str) -> None:
         override = (await client.services.proceed(ref)).member_override
         assert override is not None, "the call stores it"
-        session.echo(f"{ref} no longer waits for {member_names(ref, override.missing)}")
+        session.echo(f"{ref} no longer waits for {member_names(ref, override.missing) or 'a primary'}")
 
     return collect_each(session, refs, proceed_one)[1]
 

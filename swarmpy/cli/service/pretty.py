@@ -276,6 +276,7 @@ def _container_lines(name: str, container: ContainerSpec) -> Iterator[str]:
     yield _line("Drain timeout", units.format_duration(container.drain_timeout_s), 1)
     yield from _healthcheck_lines("Healthcheck", container.healthcheck)
     yield from _healthcheck_lines("Readiness", container.readiness)
+    yield from _healthcheck_lines("Primary check", container.primary)
     if container.mounts:
         yield "Mounts:"
     yield from (f" {_format_mount(mount)}" for mount in container.mounts)

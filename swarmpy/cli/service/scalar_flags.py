@@ -48,6 +48,12 @@ def _probe_flags() -> tuple[Flag, ...]:
         Flag("ready-http", "[:PORT]/PATH", "HTTP readiness check: a path that returns 200-399 while the task is ready"),
         Flag("ready-tcp", "PORT", "TCP readiness check: a target port that accepts connections once the task is ready"),
         Flag("ready-interval", "DURATION", "Time between readiness checks (default: 1s)"),
+        Flag(
+            "primary-cmd", "COMMAND", "Shell command that succeeds in the primary; only that task receives connections"
+        ),
+        Flag("primary-http", "[:PORT]/PATH", "HTTP primary check: a path that returns 200-399 in the primary"),
+        Flag("primary-tcp", "PORT", "TCP primary check: a port that accepts connections only in the primary"),
+        Flag("primary-interval", "DURATION", "Time between primary checks (default: 1s)"),
     )
 
 
@@ -204,7 +210,10 @@ def _apply_container_flags(container: ContainerSpec, flags: FlagValues, ports: t
         args=flags.parse("args", split_command),
         oom_score_adj=flags.number("oom-score-adj", lowest=-1000, highest=1000),
         healthcheck=_apply_health_flags(container.healthcheck, flags, ports),
-        readiness=_apply_readiness_flags(container.readiness, flags, ports),
+        readiness=_apply_check_flags(
+            "ready", container.readiness or Healthcheck(interval_s=READY_INTERVAL_S), flags, ports
+        ),
+        primary=_apply_check_flags("primary", container.primary or Healthcheck(), flags, ports),
     )
 
 
@@ -223,16 +232,16 @@ def _apply_health_flags(
     return with_plain_flags(base, flags, "health", test=test)
 
 
-def _apply_readiness_flags(
-    current: Healthcheck | None, flags: FlagValues, ports: tuple[PortSpec, ...]
+def _apply_check_flags(
+    kind: str, base: Healthcheck, flags: FlagValues, ports: tuple[PortSpec, ...]
 ) -> Healthcheck | None:
-    if not flags.any("ready-cmd", "ready-http", "ready-tcp", "ready-interval"):
+    """Return `base` with the flags of the `ready` or the `primary` check applied; None if there are none."""
+    if not flags.any(f"{kind}-cmd", f"{kind}-http", f"{kind}-tcp", f"{kind}-interval"):
         return None
-    test = _parse_probe(flags, "ready", ports)
-    base = current or Healthcheck(interval_s=READY_INTERVAL_S)
+    test = _parse_probe(flags, kind, ports)
     if test is None and not base.test:
-        raise usage_error("--ready-interval requires --ready-cmd, --ready-http or --ready-tcp")
-    return with_plain_flags(base, flags, "ready", test=test)
+        raise usage_error(f"--{kind}-interval requires --{kind}-cmd, --{kind}-http or --{kind}-tcp")
+    return with_plain_flags(base, flags, kind, test=test)
 
 
 def _parse_probe(flags: FlagValues, kind: str, ports: tuple[PortSpec, ...]) -> tuple[str, ...] | None:

@@ -41,6 +41,7 @@ _REPLACED_PATHS: Final = frozenset(
         "services.*.x-pre_deploy.command",
         "services.*.x-swarmpy.before_update.command",
         "services.*.x-swarmpy.readiness.test",
+        "services.*.x-swarmpy.primary.test",
     }
 )
 

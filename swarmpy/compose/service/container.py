@@ -88,6 +88,7 @@ def container_spec(
         readiness=_parse_probe(
             extension, "readiness", f"{path}.x-swarmpy", Healthcheck(interval_s=READY_INTERVAL_S), diagnostics
         ),
+        primary=_parse_probe(extension, "primary", f"{path}.x-swarmpy", Healthcheck(), diagnostics),
         hostname=_parse_hostname(keys, path, diagnostics),
         init=parse_init(keys, path, diagnostics),
         hosts=_parse_extra_hosts(keys, path, diagnostics),

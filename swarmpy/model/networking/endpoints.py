@@ -20,7 +20,7 @@ EPHEMERAL_PORTS: Final = range(32768, 61000)
 LISTEN_TIMEOUT_S: Final = 300.0
 """How long a new task may take to listen where its predecessor did, unless its service sets a deadline."""
 WAKE_TIMEOUT_S: Final = 60
-"""How long a client waits for a task of a service that scales to zero, or is being updated."""
+"""How long a client waits for a task of a service that scales to zero, is being updated, or has no primary."""
 WAKE_CLIENTS_PER_S: Final = 400
 """The rate at which a node connects waiting clients to a service that has got a task again.
 
@@ -235,6 +235,9 @@ class ServiceEndpoint(Model, frozen=True):
     With `reaches_itself`, each of its tasks reaches itself by the service's names while no task serves them.
 
     With `masks_clients`, the public IPv4 clients that a node relays appear to tasks as `PUBLIC_CLIENT_ADDRESS`.
+
+    With `has_primary`, all backends but the primary are on standby. Clients wait while there is no primary, and their
+    connections to a former primary are closed.
     """
 
     service_id: str
@@ -251,11 +254,12 @@ class ServiceEndpoint(Model, frozen=True):
     is_updating: bool = False
     reaches_itself: bool = False
     masks_clients: bool = False
+    has_primary: bool = False
 
     @property
     def expects_task(self) -> bool:
         """Whether clients should wait for a task, for up to `WAKE_TIMEOUT_S`, when the service has none."""
-        return self.scales_to_zero or self.is_updating
+        return self.scales_to_zero or self.is_updating or self.has_primary
 
 
 class Backend(Model, frozen=True):
@@ -267,7 +271,7 @@ class Backend(Model, frozen=True):
     Attributes:
         canary: the task runs a version that has not been promoted.
         canary_weight: on a canary, the share of the traffic for all canaries together; 0 shares by task count.
-        standby: the canary gets none of the service's traffic; only the canaries' DNS name resolves to it.
+        standby: the task gets none of the service's traffic: it is a withheld canary, or is not the primary.
         analyzed_version: the task's version while a rollout of its service is under analysis, otherwise 0.
         max_latency_s: the response time above which that analysis counts a request as slow; 0 for none.
         autoscaled: the task may have been added to relieve the others, so persistent HTTP connections are spread again.

@@ -185,6 +185,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("stop_signal", "--stop-signal", "stop_signal", "StopSignal", FREE, PUBLIC, codec=TEXT),
         Field("healthcheck", "--health-*", "healthcheck", "Healthcheck", FREE, PUBLIC),
         Field("readiness", "--ready-*", "x-swarmpy.readiness", "Readiness", FREE, PUBLIC, extension=True),
+        Field("primary", "--primary-*", "x-swarmpy.primary", "Primary", FREE, PUBLIC, level=14, extension=True),
         Field("ulimits", "--ulimit", "ulimits", "Ulimits", CHECKED, PUBLIC),
         Field("oom_score_adj", "--oom-score-adj", "oom_score_adj", "OomScoreAdj", CHECKED, PUBLIC),
         Field("isolation", "", ".", "Isolation Privileges", FREE, PUBLIC, extension=True),

@@ -34,7 +34,7 @@ HEALTHCHECK_TYPES: Final = ("CMD", "CMD-SHELL", "NONE", "HTTP", "TCP")
 
 
 class Healthcheck(Model, frozen=True):
-    """A health or readiness check.
+    """A health, readiness or primary check.
 
     `test` is `("NONE",)`, `("CMD", argv...)`, `("CMD-SHELL", line)`, `("HTTP", ":<target port>/<path>")` or `("TCP",
     ":<target port>")`. HTTP statuses 200 to 399 are healthy. A probe must pass within `timeout_s`; `retries`
@@ -188,6 +188,12 @@ class ContainerSpec(Model, frozen=True):
     oom_score_adj: int = 0
     isolation: Isolation = DEFAULT_ISOLATION
     open_stdin: bool = False
+    primary: Healthcheck | None = None
+
+    @property
+    def has_primary_check(self) -> bool:
+        """Whether a check marks one task as the service's primary. See `swarmpy.model.workload.primary`."""
+        return self.primary is not None and self.primary.test[:1] not in ((), ("NONE",))
 
 
 class Resources(Model, frozen=True):

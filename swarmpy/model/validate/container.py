@@ -72,7 +72,7 @@ def check_container(
     yield from _check_ulimits(path, container.ulimits)
     if not -1000 <= container.oom_score_adj <= 1000:
         yield Problem(f"{path}.oom_score_adj", f"{container.oom_score_adj} is out of range: use -1000 to 1000")
-    for field in ("healthcheck", "readiness"):
+    for field in ("healthcheck", "readiness", "primary"):
         check = getattr(container, field)
         if check is not None:
             has_image = runtime is Runtime.CONTAINER

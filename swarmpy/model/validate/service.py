@@ -17,6 +17,7 @@ from swarmpy.model.validate.backup import check_backup
 from swarmpy.model.validate.checks import check_at_least, check_duration, check_labels
 from swarmpy.model.validate.names import check_service_name
 from swarmpy.model.validate.ports import check_endpoint, check_process_host_ports
+from swarmpy.model.validate.primary import check_primary
 from swarmpy.model.validate.rollout import check_rollout_policy
 from swarmpy.model.validate.routes import check_routes
 from swarmpy.model.validate.sizes import check_sizes
@@ -50,6 +51,7 @@ def _check_spec(spec: ServiceSpec) -> Iterator[Problem]:
     yield from check_autoscaling(spec, MAX_REPLICAS)
     yield from check_backup(spec)
     yield from check_at_most_one(spec)
+    yield from check_primary(spec)
     yield from check_process_host_ports(spec.task, spec.endpoint.ports)
 
 

@@ -1,4 +1,4 @@
-"""Members: the replicas of a service with per-slot volumes.
+"""Members: the replicas of a service with per-slot volumes, or with a primary check.
 
 Each member has its own data, and together they often form a quorum. So while one member is missing, updates and drains
 do not stop another.
@@ -12,6 +12,7 @@ from typing import Final
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.states import ModeKind, RestartCondition, TaskState
 from swarmpy.model.storage.mount_records import Sharing, mounts_of
+from swarmpy.model.workload.primary import has_primary_check
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
 
@@ -19,10 +20,9 @@ _MAX_NAMES: Final = 3
 
 
 def has_members(spec: ServiceSpec) -> bool:
-    """Return whether each replica writes to a volume or directory of its own, on its node or on a file server."""
-    return spec.mode.kind is ModeKind.REPLICATED and any(
-        record.sharing is Sharing.SLOT for record in mounts_of(spec.task).written
-    )
+    """Return whether each replica writes to a volume or directory of its own, or the replicas have a primary."""
+    has_own_data = any(record.sharing is Sharing.SLOT for record in mounts_of(spec.task).written)
+    return spec.mode.kind is ModeKind.REPLICATED and (has_own_data or has_primary_check(spec))
 
 
 def missing_members(service: Service, tasks: Iterable[Task], is_serving: Callable[[Task], bool]) -> set[int]:
@@ -56,7 +56,8 @@ def describe_wait(service: Service) -> str:
 
 def describe_member_wait(name: str, missing: Sequence[int], held: Sequence[int]) -> str:
     """Return the message that the `held` slots cannot stop until the `missing` slots are ready, and how to proceed."""
+    awaited = f"{member_names(name, missing)} to be ready" if missing else "a primary"
     return (
-        f"waits for {member_names(name, missing)} to be ready before it stops {member_names(name, held)}; "
+        f"waits for {awaited} before it stops {member_names(name, held)}; "
         f"to continue anyway, which can cost a quorum, run `swarmpy service proceed {name}`"
     )

@@ -87,7 +87,7 @@ class MemberWait(Model, frozen=True):
     """The wait of an update or a drain for replicas that each have their own data.
 
     See `swarmpy.model.workload.members`. The replicas in the slots `held` are not stopped until those in the slots
-    `missing` are ready. `since` is a Unix time.
+    `missing` are ready or, if there are none, until the service has a primary. `since` is a Unix time.
     """
 
     missing: tuple[int, ...] = ()

@@ -92,6 +92,9 @@ class TaskStatus(Model, frozen=True):
 
     `kept_files` tells whether the container has files for the replica's next task. It is current when the task has
     stopped or is unhealthy. For any other running task, it may be a minute old.
+
+    `primary_claim` is None without a primary check, and 0 unless that check says yes; `primary_output` is then its
+    output. See `swarmpy.model.workload.primary`.
     """
 
     state: TaskState
@@ -120,6 +123,8 @@ class TaskStatus(Model, frozen=True):
     is_last_resort: bool = False
     missed_deadlines: int = 0
     kept_files: KeptFiles = KeptFiles.NONE
+    primary_claim: int | None = None
+    primary_output: str = ""
 
     def in_short(self) -> Self:
         """Return the status with each text reduced to one printable line and truncated.
@@ -127,7 +132,7 @@ class TaskStatus(Model, frozen=True):
         The limit matters because every task's status is held in memory, in messages and in the Raft log.
         """
         history = self.local_restarts
-        texts = self.message + self.error + self.not_ready_reason + self.hidden_files
+        texts = self.message + self.error + self.not_ready_reason + self.hidden_files + self.primary_output
         texts += history.error if history else ""
         if len(texts) <= MAX_STATUS_TEXT_LENGTH and texts.isprintable():
             return self
@@ -137,19 +142,22 @@ class TaskStatus(Model, frozen=True):
             error=sanitize_text(self.error),
             not_ready_reason=sanitize_text(self.not_ready_reason),
             hidden_files=sanitize_text(self.hidden_files),
+            primary_output=sanitize_text(self.primary_output),
             local_restarts=history and msgspec.structs.replace(history, error=sanitize_text(history.error)),
         )
 
     @property
     def is_discoverable(self) -> bool:
         """Whether clients can find a running task with this status. See `Task.is_discoverable`."""
-        return self.ready or bool(self.closed_ports) or self.is_last_resort or self.reason == Reason.AWAITS_LISTENER
+        may_serve = self.ready or self.is_last_resort or bool(self.primary_claim)
+        return may_serve or bool(self.closed_ports) or self.reason == Reason.AWAITS_LISTENER
 
     @property
     def size_bytes(self) -> int:
         """The approximate size in memory and in a message."""
         history_bytes = _ROW_BYTES + len(self.local_restarts.error) if self.local_restarts else 0
-        return _ROW_BYTES + len(self.message) + len(self.error) + len(self.not_ready_reason) + history_bytes
+        text_bytes = len(self.message) + len(self.error) + len(self.not_ready_reason) + len(self.primary_output)
+        return _ROW_BYTES + text_bytes + history_bytes
 
 
 def sanitize_text(text: str) -> str:
@@ -188,6 +196,8 @@ class Task(Model, frozen=True):
     The orchestrator sets `follows_unhealthy` if a health check has given the replica a new task, and none has been
     ready since. It also writes `continues`, the earlier task whose container's files this task gets if both are on one
     node, and `is_left_behind`, for a task that it stops while the task's node is down.
+
+    The dispatcher writes `primary_rank` with each new `primary_claim`.
     """
 
     id: str
@@ -244,6 +254,9 @@ class Task(Model, frozen=True):
     shared_database: str = ""  # only in rows that 0.9.0 has stored
     continues: str = ""
     is_left_behind: bool = False
+    primary_claim: int | None = None
+    primary_output: str = ""
+    primary_rank: int = 0
 
     @property
     def status(self) -> TaskStatus:
@@ -274,6 +287,8 @@ class Task(Model, frozen=True):
             is_last_resort=self.is_last_resort,
             missed_deadlines=self.missed_deadlines,
             kept_files=self.kept_files,
+            primary_claim=self.primary_claim,
+            primary_output=self.primary_output,
         )
 
     def with_status(self, status: TaskStatus) -> Self:
@@ -305,6 +320,8 @@ class Task(Model, frozen=True):
             is_last_resort=status.is_last_resort,
             missed_deadlines=status.missed_deadlines,
             kept_files=status.kept_files,
+            primary_claim=status.primary_claim,
+            primary_output=status.primary_output,
         )
 
     @property
@@ -376,6 +393,11 @@ class Task(Model, frozen=True):
         return self.ready and self.desired_state == _RUNNING and self.state == _RUNNING
 
     @property
+    def claims_primary(self) -> bool:
+        """Whether the task is running, is meant to, and passes its primary check. A later claim may outrank it."""
+        return bool(self.primary_claim) and self.desired_state == _RUNNING and self.state == _RUNNING
+
+    @property
     def is_unhealthy(self) -> bool:
         """Whether the task keeps running although it fails its health check."""
         return self.health_action in (HealthAction.REPLACE, HealthAction.KEEP) and self.is_wanted
@@ -384,7 +406,7 @@ class Task(Model, frozen=True):
     def may_be_serving(self) -> bool:
         """Whether the task is ready, or may get traffic without passing its check, as a busy database does."""
         has_started = self.is_unhealthy or (self.state == _RUNNING and self.is_wanted)
-        return self.is_endpoint or (has_started and self.is_last_resort)
+        return self.is_endpoint or self.claims_primary or (has_started and self.is_last_resort)
 
     @property
     def lacks_check_program(self) -> bool:
@@ -416,9 +438,10 @@ class Task(Model, frozen=True):
 
     @property
     def is_discoverable(self) -> bool:
-        """Whether DNS names resolve to the task: it is ready, waits only for its ports, or is a last resort."""
+        """Whether DNS resolves to the task: it is ready, waits only for its ports, or is a last resort or primary."""
         running = self.desired_state == _RUNNING and self.state == _RUNNING
-        return running and (self.ready or bool(self.closed_ports) or self.is_last_resort or self.awaits_listener)
+        may_serve = self.ready or self.is_last_resort or bool(self.primary_claim)
+        return running and (may_serve or bool(self.closed_ports) or self.awaits_listener)
 
     @property
     def awaits_listener(self) -> bool:

@@ -95,6 +95,7 @@ class NetworkScopedDnsView(DnsView):
             return super().candidates(part, endpoint)
         table, service_id = self.zone.table, endpoint.service_id
         backends = table.members(service_id) if service_id == self._service_id else table.overlay_backends(service_id)
+        backends += table.standbys(service_id) if part else ()
         return backends or table.starting_last_resorts(service_id)
 
     def find(self, labels: Labels) -> ResolvedName | DnsMissReason:

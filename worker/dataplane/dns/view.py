@@ -64,8 +64,8 @@ class DnsView(ABC):
         if part == CANARY:
             return table.canaries(service_id)
         if part in ("", "tasks"):
-            return table.backends(service_id)
-        backends = table.members(service_id)
+            return table.backends(service_id) + (table.standbys(service_id) if part else ())
+        backends = table.members(service_id) + table.standbys(service_id)
         # A standby canary gets none of the service's traffic, so it is not in `backends`. Its task ID must still
         # resolve, because the SRV records of `canary.<service>` point to it.
         if is_task_id(part):

@@ -95,16 +95,24 @@ class LoadBalancer:
         for service_id, endpoint in services.items():
             service = self._service(service_id)
             service.scales_to_zero, service.expects_task = endpoint.scales_to_zero, endpoint.expects_task
-            service.masks_clients = endpoint.masks_clients
+            service.masks_clients, service.has_primary = endpoint.masks_clients, endpoint.has_primary
         for service_id, ready in backends.items():
             service = self._service(service_id)
             service.set_backends(ready)
+            if service.has_primary and any(pool.leaving for pool in service.pools.values()):
+                self._reset_former_primary(service)
             for pool in service.pools.values() if service.expects_task else ():
                 self._retry_waiting(pool)
         for listener in self._listeners.values() if services else ():
             changed = services.get(listener.pool.service.service_id)
             if changed is not None:
                 listener.update(changed)
+
+    def _reset_former_primary(self, service: ServiceProxyState) -> None:
+        for connection in list(self._shared.connections):
+            member = connection.member
+            if member is not None and member.withdrawn and connection.pool.service is service:
+                connection.abort()
 
     def remove_service(self, service_id: str) -> None:
         """Withdraw a service's backends and reject its waiting clients. Use `unlisten` to close its listeners."""

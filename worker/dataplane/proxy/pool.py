@@ -268,6 +268,7 @@ class ServiceProxyState:
         "clients",
         "expects_task",
         "flows",
+        "has_primary",
         "masks_clients",
         "next_wake_request_s",
         "pools",
@@ -282,6 +283,7 @@ class ServiceProxyState:
         self.source = source
         self.scales_to_zero = False
         self.expects_task = False
+        self.has_primary = False
         self.masks_clients = False
         self.next_wake_request_s = 0.0
         self.backends: tuple[Backend, ...] = ()

@@ -26,8 +26,9 @@ class Vip:
     """A service's virtual IP on a network, and the tasks that get new connections.
 
     Without backends, connections are refused. During a weighted canary, tasks repeat in `backends` according to their
-    weights. `updating_service` is the service's ID during an update. Connections then wait for a backend instead of
-    being refused (see `vip_waits`). `loopback_service` is the service's ID while its own tasks reach themselves here.
+    weights. `updating_service` is the service's ID during an update, or while it lacks its primary. Connections then
+    wait for a backend instead of being refused (see `vip_waits`). `loopback_service` is the service's ID while its own
+    tasks reach themselves here.
     """
 
     address: IPv4Address

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from swarmpy.errors import precondition
-from swarmpy.worker.network.pending_connects import SWEEP_DELAYS_S, PendingConnectSweeper
+from swarmpy.worker.network.pending_connects import SWEEP_DELAYS_S, ConnectionSweeper
 from swarmpy.worker.network.view import TaskAddress
 from tests.support.clock import FakeClock, settle
 
@@ -27,7 +27,7 @@ async def test_each_newly_avoided_task_starts_a_bounded_series_of_sweeps_despite
             await clock.advance(1.0)
         return sweeps
 
-    sweeper = PendingConnectSweeper(lambda: frozenset(avoided), redirect, clock)
+    sweeper = ConnectionSweeper(lambda: frozenset(avoided), redirect, clock, "pending connects")
     async with asyncio.TaskGroup() as group:
         running = group.create_task(sweeper.run())
         assert await sweeps_after_change() == []
