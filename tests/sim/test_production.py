@@ -24,6 +24,7 @@ from tests.sim.production.simulation import (
     FIRST_STACK_SEED,
     HEALTH_SEEDS,
     MISSING_PROGRAM_SEEDS,
+    PRIMARY_SEEDS,
     SICK_SEEDS,
     run_seed,
 )
@@ -40,6 +41,7 @@ FIXED_SEEDS = (
     *COPY_SEEDS[:6],
     *HEALTH_SEEDS[:4],
     *MISSING_PROGRAM_SEEDS[:3],
+    *PRIMARY_SEEDS[:4],
     *SICK_SEEDS[:3],
 )
 SOAK_SEEDS = (
@@ -50,6 +52,7 @@ SOAK_SEEDS = (
     *COPY_SEEDS[:100],
     *HEALTH_SEEDS[:100],
     *MISSING_PROGRAM_SEEDS[:50],
+    *PRIMARY_SEEDS[:50],
     *SICK_SEEDS[:100],
     *range(FIRST_STACK_SEED, FIRST_STACK_SEED + 200),
 )

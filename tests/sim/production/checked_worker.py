@@ -22,12 +22,15 @@ from swarmpy.worker.task.operations import TaskOperations
 from swarmpy.worker.task.tracked_task import TrackedTask
 from tests.sim.production.worker import Observer, Process, Worker
 
-HEALTH_COMMAND, READINESS_COMMAND = ("health",), ("readiness",)
+HEALTH_COMMAND, READINESS_COMMAND, PRIMARY_COMMAND = ("health",), ("readiness",), ("primary",)
 
 
 class CheckObserver(Observer, Protocol):
     def result_of(self, process: Process) -> ProbeResult:
         """Return what a task's health check finds now."""
+
+    def result_of_other(self, process: Process, command: tuple[str, ...]) -> ProbeResult:
+        """Return what a task's readiness or primary check finds now."""
 
     def exits(self, process: Process) -> bool:
         """Return whether a task's program fails now."""
@@ -45,6 +48,7 @@ class CheckedWorker(Worker):
     def __init__(self, name: str, clock: Clock, observer: CheckObserver) -> None:
         super().__init__(name, clock, observer)
         self._contact = ManagerContact(clock)
+        self._contact.follow_revision(lambda: self.endpoints.revision)
         self._monitor = HealthMonitor(self, clock, self._advance, lambda *_: None, self._contact)
         self._tracked: dict[str, TrackedTask] = {}
 
@@ -139,8 +143,10 @@ class CheckedWorker(Worker):
         return build_health_plan(task.version.task.container, ())
 
     async def probe(self, task: Assignment, host_ports: object, check: HealthCheckConfig) -> ProbeResult:
-        is_health = check.argv == HEALTH_COMMAND
-        result = self._observer.result_of(self.processes[task.id]) if is_health else ProbeResult(True)
+        process = self.processes[task.id]
+        if check.argv in (READINESS_COMMAND, PRIMARY_COMMAND):
+            return self._observer.result_of_other(process, check.argv)
+        result = self._observer.result_of(process) if check.argv == HEALTH_COMMAND else ProbeResult(True)
         if result.missing_program:  # only then does it matter that the program listens
             self.publish(self._tracked[task.id], has_listened=True)
         return result

@@ -100,6 +100,9 @@ class HealthObserver:
         del self._missed_deadlines[_slot_key(process)]
         return ProbeResult(True)
 
+    def result_of_other(self, process: Process, command: tuple[str, ...]) -> ProbeResult:
+        return ProbeResult(True)
+
     def _lacks_program(self, process: Process) -> bool:
         return process.image.endswith(BARE) or bool({process.version.name, process.image} & self.faults.without_program)
 

@@ -34,6 +34,7 @@ from tests.sim.production.model import DATABASE, QUORUM, WEB, Model, initial_spe
 from tests.sim.production.operations import Operations
 from tests.sim.production.outage_rules import OutageObserver
 from tests.sim.production.outages import Outages
+from tests.sim.production.primaries import ElectionObserver, Primaries
 from tests.sim.production.programs import Programs
 from tests.sim.production.project_files import check_files
 from tests.sim.production.rules import TaskObserver, check_firewalls, check_rules
@@ -67,6 +68,8 @@ HEALTH_SEEDS = range(70_000, 71_000)
 """These seeds have the failing health checks of `failing_checks.py` instead."""
 MISSING_PROGRAM_SEEDS = HEALTH_SEEDS[800:]
 """These of them have the operations of `missing_programs.py`."""
+PRIMARY_SEEDS = HEALTH_SEEDS[600:800]
+"""These of them have the service and the elections of `primaries.py`."""
 SICK_SEEDS = range(80_000, 81_000)
 """These seeds have the same services as the directory seeds, and the faults of `sick_nodes.py`."""
 FILES = BackupPolicy(schedule="@hourly")
@@ -136,11 +139,12 @@ async def _simulate_steps(
 
 async def _simulate_failing_checks(seed: int, needed: Set[str]) -> Outcome:
     model, rng = Model(), random.Random(seed)
-    observer = HealthObserver(model)
+    observer = ElectionObserver(model) if seed in PRIMARY_SEEDS else HealthObserver(model)
     async with simulated_cluster(observer, random.Random(-seed - 1).randbytes, CheckedWorker) as cluster:
         for worker in cluster.workers.values():
             cluster.start_client(worker.run_monitors())
         actor = MissingPrograms if seed in MISSING_PROGRAM_SEEDS else FailingChecks
+        actor = Primaries if seed in PRIMARY_SEEDS else actor
         failure = await _run_outages(actor(cluster, model, rng, observer=observer), needed)
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))
 

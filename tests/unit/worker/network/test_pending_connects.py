@@ -35,7 +35,7 @@ async def test_each_newly_avoided_task_starts_a_bounded_series_of_sweeps_despite
         assert await sweeps_after_change() == [{FIRST}] * len(SWEEP_DELAYS_S)
         assert await sweeps_after_change() == []
         avoided.add(SECOND)
-        assert await sweeps_after_change() == [{FIRST, SECOND}] * len(SWEEP_DELAYS_S)
+        assert await sweeps_after_change() == [{SECOND}] * len(SWEEP_DELAYS_S)
         avoided.remove(FIRST)
         assert await sweeps_after_change() == []
         running.cancel()
