@@ -50,20 +50,28 @@ log_in_as_application() {
 }
 
 names() {
-    query "SELECT CONCAT('database ', schema_name) FROM $own_databases;
+    query "SELECT CONCAT('database ', schema_name) FROM $own_databases ORDER BY 1;
         SELECT DISTINCT CONCAT('role ', grantee) FROM information_schema.user_privileges
-        WHERE grantee NOT REGEXP '^.(root|healthcheck|mysql|mysql[.].*|mariadb[.]sys).@'"
+        WHERE grantee NOT REGEXP '^.(root|healthcheck|mysql|mysql[.].*|mariadb[.]sys).@' ORDER BY 1"
 }
 
 dump() {
-    set -- --all-databases --single-transaction --routines --events --hex-blob --comments
-    # The server writes these statistics by itself during a load, and the dump's rows would collide with them.
-    set -- "$@" --ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats
-    [ "$user" = root ] || set -- "$@" --no-tablespaces
+    set -- --single-transaction --routines --events --hex-blob --comments
     # MySQL's GTIDs cannot be loaded into a server that has any. MariaDB leaves out old row versions by default.
     for option in --set-gtid-purged=OFF --dump-history; do
         ! $dumper --help | grep -q -e "${option%=*}" || set -- "$@" "$option"
     done
+    if [ "$user" = root ]; then
+        # The server writes these statistics by itself during a load, and the dump's rows would collide with them.
+        set -- "$@" --all-databases --ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats
+    else
+        # --all-databases would add statements that only root may run.
+        databases=$(query "SELECT schema_name FROM $own_databases") || return
+        set -- "$@" --no-tablespaces --databases --
+        while IFS= read -r name; do set -- "$@" "$name"; done <<END
+$databases
+END
+    fi
     $dumper $connection --user="$user" "$@"
 }
 
@@ -71,7 +79,9 @@ prepare() {
     drops=$(query "SELECT CONCAT('DROP DATABASE \`', REPLACE(schema_name, '\`', '\`\`'), '\`;') FROM $own_databases") &&
         query "SET foreign_key_checks = 0; $drops" || return
     [ "$user" = root ] || return 0
-    query "SET GLOBAL max_allowed_packet = 1073741824, GLOBAL log_bin_trust_function_creators = 1"
+    # With automatic privileges, the dump's DROP FUNCTION would revoke the grants that it has just loaded.
+    query "SET GLOBAL automatic_sp_privileges = 0, GLOBAL max_allowed_packet = 1073741824,
+        GLOBAL log_bin_trust_function_creators = 1"
 }
 
 # The dump replaces the table of accounts. The image gives its health check a new password on each new volume, so that

@@ -34,8 +34,8 @@ log_in() {
 
 names() {
     sql template1 <<'END'
-SELECT 'database ' || datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres';
-SELECT 'role ' || rolname FROM pg_roles WHERE rolname !~ '^pg_';
+SELECT 'database ' || datname FROM pg_database WHERE NOT datistemplate AND datname <> 'postgres' ORDER BY 1;
+SELECT 'role ' || rolname FROM pg_roles WHERE rolname !~ '^pg_' ORDER BY 1;
 END
 }
 
@@ -57,7 +57,7 @@ statements() {
         case $line in
             "DROP ROLE "*) continue ;;
             "CREATE ROLE "*) line="DO \$role\$ BEGIN $line EXCEPTION WHEN duplicate_object THEN END \$role\$;" ;;
-            "SET client_encoding "*) passwords=$line ;;
+            "SET client_encoding "*) passwords="$passwords $line" ;;
             "ALTER ROLE "*" WITH "*" PASSWORD '"*)
                 passwords="$passwords $line"
                 after=${line##*" PASSWORD '"}
