@@ -107,6 +107,8 @@ async def test_the_database_returns_to_a_chosen_second_and_survives_the_loss_of_
         second = await sql("SELECT date_trunc('second', clock_timestamp()) FROM pg_sleep(1)")
         await sql("DELETE FROM orders")
         for line in readme_commands("Return to an earlier time"):
+            if "pitr-restore" in line:  # a server that was killed leaves this file
+                await run("swarmpy service run pg_db -- sh -c 'echo 1 > $PGDATA/postmaster.pid'")
             await run(line.replace(EXAMPLE_TIME, second))
         assert await sql("SELECT item FROM orders") == "kept"
 
