@@ -10,7 +10,7 @@ from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.changes.protection import protection_warnings
+from swarmpy.model.storage.changes.protection import check_retention, protection_warnings
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
@@ -23,6 +23,8 @@ def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec
         SwarmError: NOT_FOUND if the spec names an unknown backup target. A stack deploy gets only a warning, since its
             file may also be meant for other swarms.
     """
+    if not deploy_id:  # a deploy's dry run has checked it, and its rollback may restore any retention
+        check_retention(before, spec)
     if not deploy_id and all_targets(unfiltered(view)) and (problem := _unknown_target(view, before, spec)):
         raise not_found(problem)
     return backup_warnings(view, before, spec)

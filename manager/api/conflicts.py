@@ -28,6 +28,7 @@ from swarmpy.model.access.users import Role
 from swarmpy.model.placement.required_capabilities import needed_permissions
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import enum_name
+from swarmpy.model.storage.changes.protection import check_retention
 from swarmpy.model.storage.changes.replaced_mounts import storage_by_target
 from swarmpy.model.storage.services.project_files import changed_directories, check_file_changes
 from swarmpy.model.workload.service import Service
@@ -94,6 +95,7 @@ def _service_conflicts(
     if stored is None or stored.task.container.image != spec.task.container.image:
         yield from _raised("task.container.image", check_image_exists, view, spec.task.container.image)
     yield from _raised("mode.replicas", check_replicas, view, before, spec)
+    yield from _raised("backup.keep_s", check_retention, stored, spec)
     if before is None:
         return
     yield from _raised("release", check_canary_endpoints, before, spec)

@@ -25,7 +25,7 @@ from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
 
 DEPLOYER = Principal("ci", (Grant(Role.DEPLOYER, (STACK,), ("managers",)),))
-LONG = BackupPolicy(schedule="@yearly", keep_s=600.0)
+LONG = BackupPolicy(schedule="@yearly", keep_s=601.0)
 SHORT = replace(LONG, keep_s=1.0)
 NARROWER = {
     "off": None,
@@ -232,8 +232,8 @@ async def test_holds_are_bounded_and_viewers_see_no_commands_in_them(world):
 async def test_a_deployers_random_calls_expire_no_backup_sooner(world, seed):
     """A backup may go only once it is older than every retention that has applied to it."""
     rng, clock = random.Random(seed), world.cluster.clock
-    policy: BackupPolicy | None = replace(LONG, keep_s=300.0)
-    entitled_s, is_deployed = dict.fromkeys(await world.begin(policy), 300.0), True
+    policy: BackupPolicy | None = replace(LONG, keep_s=301.0)
+    entitled_s, is_deployed = dict.fromkeys(await world.begin(policy), 301.0), True
     deleted: list[tuple[str, float]] = []
     world.on_expiry = lambda point: deleted.append((point.id, clock.now() + 1 - point.created_at))
 
@@ -244,7 +244,7 @@ async def test_a_deployers_random_calls_expire_no_backup_sooner(world, seed):
             new = rng.choice(list(NARROWER.values())) if action == "narrow" else policy or LONG
             if new is None and policy is not None and not world.status().backup.running_since:
                 entitled_s[known[-1]] = math.inf
-            schedule, keep_s = rng.choice(["@yearly", "* * * * *"]), rng.choice([1.0, 1.0, 60.0, 400.0])
+            schedule, keep_s = rng.choice(["@yearly", "* * * * *"]), rng.choice([1.0, 1.0, 61.0, 400.0])
             policy, is_deployed = new and replace(new, schedule=schedule, keep_s=keep_s), True
             await world.set_policy(DEPLOYER, policy)
         elif action == "run" and is_deployed and policy is not None:
@@ -258,5 +258,5 @@ async def test_a_deployers_random_calls_expire_no_backup_sooner(world, seed):
         for key in known if is_deployed and policy is not None else ():
             entitled_s[key] = max(entitled_s.get(key, 0.0), policy.keep_s if key in world.ids else 0.0)
     await world.set_policy(DEPLOYER, replace(SHORT, schedule="* * * * *"))
-    await world.cluster.wait(300)
+    await world.cluster.wait(301)
     assert deleted and not [key for key, age_s in deleted if age_s < entitled_s.get(key, 0.0)]

@@ -80,7 +80,7 @@ async def test_an_update_that_weakens_backups_says_so_once(world):
     options = {"type": "ext4", "device": "/dev/sdb"}
     disk = Mount(type=MountType.VOLUME, source="uploads", target="/uploads", driver_options=options)
     for fields, text in (
-        ({"backup": replace(DAILY, keep_s=360.0)}, "kept for 6m0s, which is less than the time between two"),
+        ({"backup": replace(DAILY, keep_s=3600.0)}, "kept for 1h0m0s, which is less than the time between two"),
         ({"update": replace(spec_of(world).update, order=UpdateOrder.START_FIRST)}, "two tasks write to volume"),
         (
             {"task": task_with(world, mounts=(*spec_of(world).task.container.mounts, disk))},
@@ -109,3 +109,11 @@ async def test_a_mistyped_target_is_refused_except_in_a_deploy(world):
         await update(world, backup=replace(DAILY, target="mian"))
     assert "there is no backup target mian" in await update(world, "deploy", backup=replace(DAILY, target="mian"))
     await update(world, labels={**spec_of(world).labels, "other": "change"})
+
+
+@scenario
+async def test_a_retention_that_looks_like_months_is_refused_only_when_it_is_set(world):
+    await world.back_up(replace(DAILY, schedule="* * * * *", keep_s=360.0))
+    await update(world, backup=replace(DAILY, keep_s=360.0))
+    with pytest.raises(SwarmError, match="write 360d for 12 months"):
+        await update(world, backup=replace(DAILY, keep_s=720.0))

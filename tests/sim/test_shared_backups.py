@@ -37,7 +37,7 @@ async def add_worker(world, node: str, policy) -> None:
 async def test_a_shared_volume_gets_the_most_frequent_schedule_and_the_longest_retention(world):
     await world.mount(WAL)
     await world.back_up(replace(BY_HAND, keep_s=0.0))
-    await add_worker(world, world.home, replace(BY_HAND, schedule="@hourly", keep_s=60.0))
+    await add_worker(world, world.home, replace(BY_HAND, schedule="@hourly", keep_s=61.0))
     covered = coverage(world.cluster.store.view())
     assert (covered[DATA].policy.schedule, covered[DATA].policy.keep_s) == ("@hourly", 0.0)
 
@@ -45,10 +45,10 @@ async def test_a_shared_volume_gets_the_most_frequent_schedule_and_the_longest_r
 @scenario
 async def test_volumes_that_are_saved_together_are_kept_as_long_as_a_shared_one(world):
     await world.mount(WAL)
-    await world.back_up(replace(BY_HAND, keep_s=60.0))
-    await add_worker(world, world.home, replace(BY_HAND, keep_s=600.0))
+    await world.back_up(replace(BY_HAND, keep_s=61.0))
+    await add_worker(world, world.home, replace(BY_HAND, keep_s=601.0))
     covered = coverage(world.cluster.store.view())
-    assert [covered[name].policy.keep_s for name in (DATA, WAL.source)] == [600.0, 600.0]
+    assert [covered[name].policy.keep_s for name in (DATA, WAL.source)] == [601.0, 601.0]
 
 
 @scenario

@@ -13,7 +13,6 @@ from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.storage.changes.protection import backup_interval_s
 from swarmpy.model.workload.manual_scaling import check_manual_scaling
 from swarmpy.model.workload.service import Service
 from swarmpy.parsing import backup
@@ -145,13 +144,7 @@ def apply_backup_flags(spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:
         return replace(spec, backup=None)
     if not fields:
         return spec
-    policy, keep = backup.with_settings(spec.backup or BackupPolicy(), fields), flags.text("backup-keep") or ""
-    if keep.endswith("m") and (count := keep[:-1]).isdecimal() and policy.keep_s < backup_interval_s(policy):
-        raise usage_error(
-            f"--backup-keep {keep} is {count} minutes, which is less than the time between two backups: write "
-            f"{int(count) * 30}d for {count} months"
-        )
-    return replace(spec, backup=policy)
+    return replace(spec, backup=backup.with_settings(spec.backup or BackupPolicy(), fields))
 
 
 def settle_replicas(service: Service, spec: ServiceSpec, flags: FlagValues) -> ServiceSpec:

@@ -11,6 +11,7 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from swarmpy.errors import invalid
 from swarmpy.model.spec.backup_policy import BackupPolicy, format_keep
 from swarmpy.model.spec.schedule import next_run_after
 from swarmpy.model.spec.service_spec import Schedule, ServiceSpec
@@ -44,6 +45,19 @@ def backup_interval_s(policy: BackupPolicy) -> float:
     schedule = Schedule(cron=policy.schedule)
     first_at = next_run_after(schedule, 0.0)
     return next_run_after(schedule, first_at) - first_at
+
+
+def check_retention(before: ServiceSpec | None, spec: ServiceSpec) -> None:
+    """Raise INVALID_ARGUMENT for a new retention such as `6m`, which restic reads as months and swarmpy as minutes."""
+    policy, old = spec.backup, before.backup if before else None
+    if policy is None or (old is not None and old.keep_s == policy.keep_s):
+        return
+    minutes, seconds = divmod(policy.keep_s, 60)
+    if not seconds and minutes % 60 and policy.keep_s < backup_interval_s(policy):
+        raise invalid(
+            f"backups would be kept for {minutes:.0f} minutes, which is less than the time between two: write "
+            f"{minutes * 30:.0f}d for {minutes:.0f} months"
+        )
 
 
 def protection_warnings(before: ServiceSpec | None, spec: ServiceSpec, *, by_admin: bool = True) -> list[str]:
