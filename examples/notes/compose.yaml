@@ -27,20 +27,7 @@ services:
     stop_grace_period: 1m
     healthcheck: {test: pg_isready -h 127.0.0.1 -U notes, interval: 10s, start_period: 10m, start_interval: 1s}
     x-swarmpy:
-      backup:
-        schedule: "@hourly"
-        keep: 30d
-        dump: sh -c 'pg_dumpall -U "$${POSTGRES_USER:-postgres}" --clean --if-exists'
-        restore:
-          - bash
-          - -c
-          - |
-            set -o pipefail
-            # The image has created some roles already, and the current one cannot be dropped.
-            sed "1,/^.connect / {
-              /^DROP ROLE /d
-              s/^CREATE ROLE .*/DO 'BEGIN & EXCEPTION WHEN duplicate_object THEN END';/
-            }" | psql -U "$${POSTGRES_USER:-postgres}" -d postgres -v ON_ERROR_STOP=1
+      backup: {mode: dump, schedule: "@hourly", keep: 30d}
 
 volumes:
   data:

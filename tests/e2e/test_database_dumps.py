@@ -1,4 +1,4 @@
-"""The manual's dump and restore commands, with real PostgreSQL and MariaDB servers.
+"""The manual's databases and their built-in dumps, with real PostgreSQL and MariaDB servers.
 
 The image has only the entrypoints in `tests/testdata/databases/`. Its programs are this machine's, mounted at /usr.
 """
@@ -9,7 +9,6 @@ import asyncio
 import json
 import os
 import re
-import shlex
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -134,30 +133,8 @@ async def lose_and_restore(swarm: OverlaySwarm, database: Database, files: list[
     assert await shell(database.describe) == expected
     assert re.search("from the init script.*Käse.*new", await shell(database.use), re.DOTALL)
 
-    command = (await swarm.client.services.get(service)).service.spec.backup.restore_command
-    failed = await run("service", "exec", "-i", service, "--", *command, stdin=b"nonsense;\nSELECT 1;\n", check=False)
-    assert failed.status != 0 and "syntax" in failed.err
-    if stack == "unnamed":
-        await refresh_from_a_backup(swarm, service)
-        assert "new" not in await shell(f"{database.client} -c 'SELECT item FROM orders'")
-        await shell('PGPASSWORD=staging-secret psql -h "$HOSTNAME" -U postgres -c SELECT')
 
-
-async def refresh_from_a_backup(swarm: OverlaySwarm, name: str) -> None:
-    """Run the guide's recipe for staging. The service, whose volume has the same name, also stands in for staging."""
-    (recipe,) = (one.text for one in blocks("docs/guide/backups.md") if "ALTER ROLE" in one.text)
-    recipe = re.sub(r"(notes|staging)_(data|db)", name, recipe).replace("server2", swarm.manager.name)
-    for line in recipe.splitlines():
-        output = b""
-        for command in line.removeprefix("$ ").split(" | "):
-            words = shlex.split(command)[1:]
-            if words[:2] == ["volume", "export"]:  # an archive is not text
-                output = b"".join([chunk async for chunk in swarm.client.transfers.export(words[-1], node=words[-2])])
-            else:
-                await swarm.manager.cli(*words, stdin=output, timeout_s=TIMEOUT_S)
-
-
-async def test_the_manuals_commands_bring_everything_back_after_the_stack_was_removed(tmp_path):
+async def test_the_built_in_dumps_bring_everything_back_after_the_stack_was_removed(tmp_path):
     key = new_recovery_key(os.urandom)
     create_repositories(tmp_path / "nfs", key, *(f"{one.stack}_db" for one in DATABASES))
     write_image(tmp_path / "image.tar")

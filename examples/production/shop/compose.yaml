@@ -81,11 +81,7 @@ services:
       start_period: 10m  # crash recovery must not be interrupted
       start_interval: 1s
     x-swarmpy:
-      backup:
-        schedule: "0 2 * * *"
-        # pg_dump leaves out the roles, whose passwords change.
-        dump: bash -o pipefail -c 'pg_dumpall --roles-only | grep "^ALTER ROLE shop_" && pg_dump shop'
-        restore: psql --quiet -v ON_ERROR_STOP=1 shop
+      backup: {mode: dump, schedule: "0 2 * * *"}
 
   redis:
     <<: *base

@@ -14,6 +14,6 @@ ALTER DATABASE "second db" SET work_mem = '8MB';
 \connect "second db"
 CREATE EXTENSION citext;
 CREATE TABLE lines (line citext);
--- The restore command edits such lines, but must leave them alone in the data.
+-- The load edits such lines, but must leave them alone in the data.
 INSERT INTO lines VALUES ('DROP ROLE app;'), ('CREATE ROLE app;');
 SELECT lo_from_bytea(4711, 'a large object');

@@ -13,9 +13,7 @@ services:
     volumes: ["data:/var/lib/postgresql/data"]
     healthcheck: {test: pg_isready -h 127.0.0.1, interval: 10s, start_period: 10m, start_interval: 1s}
     x-swarmpy:
-      backup:
-        dump: pg_dump -U postgres --clean --if-exists
-        restore: psql -U postgres -v ON_ERROR_STOP=1
+      backup: {mode: dump}
 
 volumes:
   data:
