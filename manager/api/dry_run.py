@@ -108,11 +108,6 @@ def service_notes(
     return notes
 
 
-def data_warnings(view: StoreView, spec: ServiceSpec, before: ServiceSpec | None) -> list[str]:
-    """Return what it means for a service's data that `spec` replaces `before`."""
-    return [*spec_warnings(_shown(view), spec, before), *backup_warnings(view, before, spec)]
-
-
 def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecResponse:
     """Check the one spec in a request; see `review_spec`. Raises INVALID_ARGUMENT if the spec is invalid."""
     kind = request.WhichOneof("spec")
@@ -135,7 +130,8 @@ def dry_run(view: StoreView, request: pb.CheckSpecRequest) -> pb.CheckSpecRespon
         fill(response.service, spec)
         if not refusals:
             response.notes.extend(service_notes(view, requested, spec, before))
-            warnings = data_warnings(view, spec, None if before is None else before.spec)
+            old = None if before is None else before.spec
+            warnings = (*spec_warnings(_shown(view), spec, old), *backup_warnings(view, old, spec))
             response.warnings.extend(dict.fromkeys((*warnings, *preview_warnings(_shown(view), spec))))
         response.data_image = image_of_earlier_data(view, spec)
     return response

@@ -26,6 +26,7 @@ from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.transfers.claims import affected_users
 from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
+from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.backup import RestoredBackup
@@ -255,8 +256,8 @@ class StackRestore:
         for service in self._held:
             if service.name not in self._saved:
                 yield f"{service.name} is newer than the backups, and stays: remove it first if it would migrate them"
-            elif service.name in self._earlier:
-                warnings = undo_warnings(self._view, service.spec, self._earlier[service.name])
+            elif earlier := self._earlier.get(service.name):
+                warnings = undo_warnings(self._view, service.spec, earlier, keep_restrictions(service.spec, earlier))
                 yield from (f"{service.name}: {warning}" for warning in warnings)
         existing = {service.name for service in stack_services(self._view, self._stack)}
         for name in sorted(self._saved.keys() - existing - self._recreated.keys()):

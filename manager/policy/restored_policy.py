@@ -30,12 +30,11 @@ def automatic_rollback_spec(view: StoreView, service: Service, before: ServiceSp
         if omitted := sorted(route.address for route in set(routes) - set(before.routes)):
             more = f" and {len(omitted) - 1} more" if len(omitted) > 1 else ""
             notes.append(f"route {omitted[0]}{more} not restored: another service now uses the host")
-    return keep_restrictions(service.spec, before), [*notes, *undo_warnings(view, service.spec, before)]
+    restored = keep_restrictions(service.spec, before)
+    return restored, [*notes, *undo_warnings(view, service.spec, before, restored)]
 
 
-def undo_warnings(
-    view: StoreView, present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec | None = None
-) -> Iterator[str]:
+def undo_warnings(view: StoreView, present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec) -> Iterator[str]:
     """Yield warnings about restoring `earlier`: changes that affect clients, and outdated secrets or configs."""
     yield from describe_undo(present, earlier, restored)
     for noun, reference in file_references(earlier.task.container):

@@ -64,10 +64,10 @@ class _TagGroup:
     def stays_by_default(self) -> bool:
         return bool(self.owners) and self.policies == {PullPolicy.DEFAULT}
 
-    def keeps(self, service: StackService) -> bool:
+    def keeps(self, service: StackService, *, will_have_data: bool = False) -> bool:
         """Return whether a service stays. Data holds the group only once an image with this tag has run on it."""
         tag, images = service.spec.task.container.image, (self.images[short] for short in self.owners)
-        has_data = any(is_swarm_image(image) or is_from_tag(image, tag) for image in images)
+        has_data = will_have_data or any(is_swarm_image(image) or is_from_tag(image, tag) for image in images)
         return keeps_digest(service.spec, service.pull_policy, self.policies, has_data=has_data)
 
     def shared_image(self, tag: str) -> str:
@@ -133,9 +133,7 @@ class KeptImages:
         """
         for group in self._groups:
             has_data = bool(group.owners) or any(service.spec.name in with_data for service in group.services)
-            for service in group.services:
-                if keeps_digest(service.spec, service.pull_policy, group.policies, has_data=has_data):
-                    yield service.spec.name
+            yield from (other.spec.name for other in group.services if group.keeps(other, will_have_data=has_data))
 
     async def pin_new_tasks(self, steps: Iterable[DeployStep]) -> list[DeployStep]:
         """Pin each kept tag without a digest to the nodes' digest, if the deploy replaces the service's tasks anyway.

@@ -30,17 +30,9 @@ from swarmpy.errors import Code, Problem, SwarmError, invalid
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.access.visibility import unfiltered, visible
-from swarmpy.manager.api.dry_run import (
-    MAX_REFUSALS,
-    data_warnings,
-    image_of_earlier_data,
-    review_spec,
-    service_notes,
-    validate_spec,
-)
+from swarmpy.manager.api.dry_run import MAX_REFUSALS, image_of_earlier_data, review_spec, service_notes, validate_spec
 from swarmpy.manager.api.host_paths import PathLocator, literal_paths, placement_labels
 from swarmpy.manager.api.plan.writes import TrialWrites
-from swarmpy.manager.api.rollout_checks import update_warnings
 from swarmpy.manager.api.route_limits import check_deploy_routes
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.deploys.results import find_service
@@ -85,7 +77,7 @@ class StackPlanner:
         self._findings: list[Finding] = []
         self._requested: dict[str, ServiceSpec] = {}  # the valid specs, in the order of the deploy
         self._admitted: dict[str, ServiceSpec] = {}  # the specs to submit, where they differ from the deployed ones
-        self._written: set[str] = set()
+        self._written: dict[str, list[str]] = {}  # the warnings of each service's write
         self._directories: set[str] = set()  # the bind mount sources that are on the nodes' own disks
         self._empty_directories: frozenset[str] = frozenset()
 
@@ -220,12 +212,11 @@ class StackPlanner:
             return
         names = [other.name for other in later if other.name in self._before] if _is_exposed(spec) else []
         try:
-            violations = self._writes.store_service(review.spec, self._services(names))
+            self._written[name], violations = self._writes.store_service(review.spec, self._services(names))
         except SwarmError as error:
             severity = Severity.DENIAL if error.code is Code.PERMISSION_DENIED else Severity.ERROR
             self._report(severity, name, [Problem("", error.message)] if has_objects else ())
             return
-        self._written.add(name)
         for violation in violations:
             self._report(Severity.DENIAL, violation.service, [violation.problem])
 
@@ -261,23 +252,20 @@ class StackPlanner:
         planned = {}
         for service in self._services(dict.fromkeys((*self._requested, *request.image_volumes))):
             name, spec = service.name, self._admitted.get(service.name)
-            is_warned, view = name in self._written and name in declared, unfiltered(self._store.view())
+            view, warnings = self._store.view(), []
+            if spec and name in self._written and name in declared:
+                warnings = [*self._written[name], *service_warnings(view, spec)]
             planned[name] = PlannedService(
                 None if spec == self._requested.get(name) else spec,
                 service.sent_directories,
                 bool(mounts_of(service.with_volumes(service.spec).task).written),
                 new.get(name),
                 is_behavior_new=new.get(name) != old[name] if name in old else is_data_added,
-                warnings=self._warnings(spec) if spec and is_warned else (),
-                data_image=image_of_earlier_data(view, spec) if spec else "",
+                warnings=tuple(dict.fromkeys(warnings)),
+                data_image=image_of_earlier_data(unfiltered(view), spec) if spec else "",
             )
             await asyncio.sleep(0)
         return planned
-
-    def _warnings(self, spec: ServiceSpec) -> tuple[str, ...]:
-        view, service = self._store.view(), self._before.get(spec.name)
-        about_data = data_warnings(unfiltered(view), spec, service.spec if service else None)
-        return tuple(dict.fromkeys((*about_data, *update_warnings(service, spec), *service_warnings(view, spec))))
 
     async def _behaviors(self, *, is_planned: bool) -> dict[str, ServiceBehavior]:
         view = self._view if is_planned else self._store.overlay()

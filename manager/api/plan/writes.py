@@ -69,8 +69,8 @@ class TrialWrites:
             if service := find_service(tx, self._stack, name):
                 remove_service(tx, service, _DEPLOY_ID, self._now_s)
 
-    def store_service(self, spec: ServiceSpec, later: Sequence[Service]) -> list[QuotaViolation]:
-        """Create or update a service, and return how that exceeds the caller's quota.
+    def store_service(self, spec: ServiceSpec, later: Sequence[Service]) -> tuple[list[str], list[QuotaViolation]]:
+        """Create or update a service. Return the write's warnings, and how it exceeds the caller's quota.
 
         Args:
             later: the services that the deploy has yet to update. They give up the ports and routes that `spec` needs.
@@ -86,13 +86,13 @@ class TrialWrites:
                     update_service(tx, holder, released, options, self._now_s)
             options = options._replace(take_routes=bool(spec.routes and conflicting_services(spec, later)))
             if service := find_service(tx, self._stack, spec.name):
-                update_service(tx, service, spec, options, self._now_s)
+                _, warnings = update_service(tx, service, spec, options, self._now_s)
             else:
-                create_service(tx, next(self._ids), spec, options, self._now_s)
+                _, warnings = create_service(tx, next(self._ids), spec, options, self._now_s)
             if caller.is_admin:
-                return []
+                return warnings, []
             check_changes(tx, caller, tx.changes())
-            return list(quota_violations(tx, caller, tx.changes()))
+            return warnings, list(quota_violations(tx, caller, tx.changes()))
 
     def put(self, table: Table[Any], row: Any) -> None:
         """Store a row without any check, as a control loop or a node's report would."""

@@ -140,16 +140,12 @@ def _restrict_ports(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
     return replace(restored, endpoint=replace(restored.endpoint, ports=tuple(ports)))
 
 
-def describe_undo(present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec | None = None) -> Iterator[str]:
-    """Yield the warnings for an abort or a rollback from the spec `present` to `earlier`.
+def describe_undo(present: ServiceSpec, earlier: ServiceSpec, restored: ServiceSpec) -> Iterator[str]:
+    """Yield the warnings for an abort or a rollback from the spec `present` to `earlier`, whose result is `restored`.
 
     They name the settings that are kept (backups, `at_most_one`, route restrictions), any loss of data protection, the
     routes that are removed or served again, and the ports that are or are not published again.
-
-    Args:
-        restored: the rollback's result, if it is known. It also has the restrictions of routes that were taken back.
     """
-    restored = restored or keep_restrictions(present, earlier)
     if restored.backup != earlier.backup:
         yield "the service keeps its backups: turn them off with `swarmpy service update --backup-schedule none`"
     if restored.at_most_one and not earlier.at_most_one:

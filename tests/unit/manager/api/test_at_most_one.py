@@ -87,7 +87,7 @@ def test_the_safe_defaults_do_not_choose_start_first() -> None:
 def test_a_rollback_keeps_the_key_and_restores_it() -> None:
     assert keep_restrictions(BEAT, PLAIN) == keep_restrictions(PLAIN, BEAT) == BEAT
     assert keep_restrictions(PLAIN, PLAIN) == PLAIN
-    (note,) = describe_undo(BEAT, PLAIN)
+    (note,) = describe_undo(BEAT, PLAIN, BEAT)
     assert "--at-most-one=false" in note
 
 
@@ -95,7 +95,7 @@ def test_a_rollback_keeps_the_key_and_restores_it() -> None:
 @pytest.mark.parametrize("changes", [changes for changes, _ in SECOND_TASKS])
 def test_a_rollback_to_settings_with_a_second_task_warns_and_is_valid(earlier: ServiceSpec, changes) -> None:
     assert keep_restrictions(BEAT, replace(earlier, **changes)) == replace(PLAIN, **changes)
-    (warning,) = describe_undo(BEAT, replace(earlier, **changes))
+    (warning,) = describe_undo(BEAT, replace(earlier, **changes), replace(PLAIN, **changes))
     assert "two copies can run" in warning
 
 
