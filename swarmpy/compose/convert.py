@@ -38,7 +38,7 @@ from swarmpy.compose.networks import (
 )
 from swarmpy.compose.order import StackService
 from swarmpy.compose.pull_policy import PullPolicy
-from swarmpy.compose.references import reject_volumes_from, with_link_aliases
+from swarmpy.compose.references import with_link_aliases, with_volumes_from
 from swarmpy.compose.schema import check_schema, is_bare_service
 from swarmpy.compose.service.container import StackConversionContext, child_mapping, container_spec, parse_log_driver
 from swarmpy.compose.service.extensions import parse_autoscaling, parse_backup, parse_rollout_policy
@@ -130,7 +130,7 @@ def convert(
     services = child_mapping(document.mapping, "services")
     _check_not_empty(document, diagnostics)
     builds = _parse_builds(document, directory, environ, diagnostics, build=build)
-    document, services = without_build_secrets(document), convert_to_jobs(services)
+    document, services = without_build_secrets(document), with_volumes_from(convert_to_jobs(services), diagnostics)
     runtime = _parse_runtime(document, Runtime.CONTAINER, "", diagnostics)
     networks = parse_networks(document, stack, diagnostics)
     data = {
@@ -183,7 +183,6 @@ def _check_whole_stack(
     """Check the services against each other, and raise all errors that have been found."""
     check_port_conflicts(specs, services, diagnostics)
     check_route_conflicts(specs, services, diagnostics)
-    reject_volumes_from(services, diagnostics)
     if strict:
         diagnostics.make_strict()
     diagnostics.raise_if_any()
@@ -251,12 +250,7 @@ def _check_spec(
             key.endswith(".test") and diagnostics.has_error_at(f"{path}.ports")
         ):
             continue  # caused by another error
-        message = problem.message
-        if problem.path == "name" and "." in (short := path.removeprefix("services.")):
-            message += (
-                f"; rename it to {short.replace('.', '-')}, also in depends_on, and add {short} to its network aliases"
-            )
-        diagnostics.error(node_at(node, key), f"{path}.{key}".rstrip("."), message)
+        diagnostics.error(node_at(node, key), f"{path}.{key}".rstrip("."), problem.message)
 
 
 def _find_problems(spec: ServiceSpec, node: YamlNode, source_keys: Mapping[str, str]) -> list[Problem]:
@@ -280,6 +274,13 @@ def _parse_runtime(node: YamlNode, default: Runtime, path: str, diagnostics: Sta
     return default if found is None else found
 
 
+def _full_name(short: str, context: StackConversionContext) -> str:
+    """Return a service's name in the swarm. That must be one DNS label, so dots become dashes if that name is free."""
+    dashed = short.replace(".", "-")
+    is_taken = dashed != short and any(other.replace(".", "-") == dashed for other in context.services - {short})
+    return f"{context.stack}_{short if is_taken else dashed}"
+
+
 def _convert_service(
     name: str, node: YamlNode, context: StackConversionContext, diagnostics: StackDiagnostics
 ) -> StackService:
@@ -292,7 +293,7 @@ def _convert_service(
     labels = diagnostics.read(deploy, "labels", f"{path}.deploy", values.labels) or {}
     mode = diagnostics.read(deploy, "endpoint_mode", f"{path}.deploy", _parse_endpoint_mode)
     task = _convert_task(node, path, context, source_keys, diagnostics)
-    full_names = {short: f"{context.stack}_{short}" for short in context.services}
+    full_names = {short: _full_name(short, context) for short in context.services}
     spec = ServiceSpec(
         name=full_names[name],
         labels={
@@ -329,6 +330,9 @@ def _convert_service(
         blank_in_shell=context.blank_in_shell[path],
         node=node,
         source_keys=source_keys,
+        volumes_from=tuple(
+            text.partition(":")[0] for _, text in diagnostics.read_each(keys, "volumes_from", path, values.text)
+        ),
         pull_policy=diagnostics.read(keys, "pull_policy", path, values.pull_policy, idle=True) or PullPolicy.DEFAULT,
     )
 
@@ -355,7 +359,7 @@ def _parse_constraints(node: YamlNode, context: StackConversionContext) -> tuple
     """Parse placement constraints into their stored form, adding the stack prefix to the stack's service names."""
 
     def named(short: str) -> str:
-        return f"{context.stack}_{short}" if short in context.services else short
+        return _full_name(short, context) if short in context.services else short
 
     return tuple(
         constraints.map_service_names(constraints.normalize_constraint(text), named) for text in values.strings(node)

@@ -34,7 +34,7 @@ from swarmpy.model.networking.subnets import clear_host_bits
 from swarmpy.model.spec.service_spec import STACK_LABEL, NetworkAttachment, ServiceSpec
 from swarmpy.model.states import NetworkDriver, Runtime
 from swarmpy.model.validate import validate_network_spec
-from swarmpy.model.validate.names import check_alias, check_service_name
+from swarmpy.model.validate.names import check_alias
 
 Keys = dict[str, YamlNode]
 
@@ -118,7 +118,7 @@ def parse_attachments(
             diagnostics.error(node_at(keys["networks"], short), f"{path}.networks", message)
             continue
         kept = tuple(_valid_aliases(aliases, keys, f"{path}.networks.{short}.aliases", diagnostics))
-        attachments.append(_attachment(networks[short].name, path.rpartition(".")[2], (*kept, *extra_aliases)))
+        attachments.append(_attachment(networks[short].name, path.removeprefix("services."), (*kept, *extra_aliases)))
     return tuple(attachments)
 
 
@@ -165,7 +165,7 @@ def span_bridge_networks(networks: Iterable[StackNetwork], specs: Iterable[Servi
 
 
 def _attachment(name: str, short: str, aliases: tuple[str, ...]) -> NetworkAttachment:
-    own = () if name in PREDEFINED or any(check_service_name("", short)) else (short,)
+    own = () if name in PREDEFINED or any(check_alias("", short)) else (short,)
     return NetworkAttachment(target=name, aliases=tuple(dict.fromkeys((*own, *aliases))))
 
 

@@ -31,6 +31,7 @@ class StackService:
         after: the services to create before this one, by their names in the file.
         after_healthy: the services in `after` that the deploy must wait for.
         after_completed: the services in `after_healthy` that must complete successfully.
+        volumes_from: the services whose mounts it has too, by their names in the file.
         is_awaited: whether another service waits for this one to complete.
         docker_env: for environment variables that the Docker CLI parses differently, the values that it would produce.
         blank_in_shell: for environment variables that the files leave blank, their values in the deployer's shell.
@@ -54,6 +55,7 @@ class StackService:
     blank_in_shell: Mapping[str, str] = field(default_factory=dict, compare=False, repr=False)
     sent_directories: tuple[SentDirectory, ...] = ()
     data_image: str = ""
+    volumes_from: tuple[str, ...] = ()
 
     @property
     def mounted_spec(self) -> ServiceSpec:

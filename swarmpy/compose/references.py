@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import posixpath
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
@@ -27,8 +28,11 @@ def with_link_aliases(
     for short, declared in services.items():
         for item, link in diagnostics.read_each(declared.mapping, "links", f"services.{short}", values.text):
             other, _, alias = link.partition(":")
-            if alias not in ("", other):
-                links.append((declared.mapping["links"], f"services.{short}.{item}", other, alias))
+            node, path = declared.mapping["links"], f"services.{short}.{item}"
+            if other not in services:
+                diagnostics.warn(node, path, f"is ignored: there is no service {other}")
+            elif alias not in ("", other):
+                links.append((node, path, other, alias))
     owners: defaultdict[str, set[str]] = defaultdict(set)
     for service in converted:
         for name in (name for network in service.spec.task.networks for name in network.aliases):
@@ -37,9 +41,7 @@ def with_link_aliases(
         owners[alias].add(other)
     added: defaultdict[str, list[str]] = defaultdict(list)
     for node, path, other, alias in links:
-        if other not in services:
-            diagnostics.warn(node, path, f"is ignored: there is no service {other}")
-        elif problem := next(check_alias(path, alias), None):
+        if problem := next(check_alias(path, alias), None):
             diagnostics.warn(node, path, f"is ignored: {problem.message}")
         elif rivals := owners[alias] - {other}:
             diagnostics.warn(node, path, f"is ignored: {alias} also stands for {min(rivals)}; connect to {other}")
@@ -60,34 +62,42 @@ def _with_aliases(service: StackService, aliases: Sequence[str]) -> StackService
     return replace(service, spec=msgspec.structs.replace(service.spec, task=task))
 
 
-def reject_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiagnostics) -> None:
-    """Record an error for each `volumes_from`, with the mounts that the user should write instead.
+def with_volumes_from(services: Mapping[str, YamlNode], diagnostics: StackDiagnostics) -> dict[str, YamlNode]:
+    """Add to each service's `volumes` the named volumes and bind mounts of the services in its `volumes_from`.
 
-    Copying the mounts automatically could lose data unnoticed, because `volumes_from` also shares anonymous volumes,
-    including those that the image declares.
+    Volumes without a name belong to one service. Only a deploy can read those of an image, so it checks for them.
     """
+    found = dict(services)
     for short, service in services.items():
-        for item, entry in diagnostics.read_each(service.mapping, "volumes_from", f"services.{short}", values.text):
+        keys, shared = service.mapping, dict[str, YamlNode]()
+        for item, entry in diagnostics.read_each(keys, "volumes_from", f"services.{short}", values.text):
             other, _, access = entry.partition(":")
-            mounts = _short_mounts(services[other], read_only=access == "ro") if other in services else []
-            own = {mount.split(":")[1] for mount in _short_mounts(service, read_only=False)}
-            if missing := [mount for mount in mounts if mount.split(":")[1] not in own]:
-                fix = f"and add {', '.join(missing)} to the volumes of {short}"
+            source, path = services.get(other), f"services.{short}.{item}"
+            if source is None or "volumes_from" in source.mapping:
+                diagnostics.error(keys["volumes_from"], path, "name the services that list the volumes themselves")
+            elif mounts := {target: mount for target, (has_source, mount) in _mounts(source).items() if has_source}:
+                shared |= {target: _read_only(mount) if access == "ro" else mount for target, mount in mounts.items()}
             else:
-                fix = (
-                    f"since {short} has its own mounts at all of those paths"
-                    if mounts
-                    else "and mount a named volume in both"
-                )
-            message = f"is not supported, and the data would be missing: remove it, {fix}"
-            diagnostics.error(service.mapping["volumes_from"], f"services.{short}.{item}", message)
+                diagnostics.error(keys["volumes_from"], path, f"{other} lists no named volume: mount one at its data")
+        if added := [shared[target] for target in shared if target not in _mounts(service)]:
+            own = diagnostics.read(keys, "volumes", f"services.{short}", lambda node: node.items) or []
+            found[short] = replace(service, value={**keys, "volumes": YamlNode([*own, *added], service.location)})
+    return found
 
 
-def _short_mounts(service: YamlNode, *, read_only: bool) -> list[str]:
-    """Return a service's `volumes` entries if all have the short form `SOURCE:TARGET`, and otherwise an empty list."""
-    listed = service.mapping["volumes"].value if "volumes" in service.mapping else None
-    entries = [item.value for item in listed] if isinstance(listed, list) else []
-    mounts = [entry for entry in entries if isinstance(entry, str) and ":" in entry]
-    if len(mounts) < len(entries):
-        return []
-    return [":".join((*mount.split(":")[:2], "ro")) if read_only else mount for mount in mounts]
+def _mounts(service: YamlNode) -> dict[str, tuple[bool, YamlNode]]:
+    """Return a service's `volumes` by target, each with whether it has a source. They are validated later."""
+    listed, found = service.mapping["volumes"].value if "volumes" in service.mapping else None, {}
+    for mount in listed if isinstance(listed, list) else ():
+        if isinstance(mount.value, dict):
+            source, target = (mount.value[key].value if key in mount.value else "" for key in ("source", "target"))
+        else:
+            source, target = text.split(":")[:2] if ":" in (text := str(mount.value)) else ("", text)
+        found[posixpath.normpath(str(target))] = (bool(source), mount)
+    return found
+
+
+def _read_only(mount: YamlNode) -> YamlNode:
+    if isinstance(mount.value, dict):
+        return replace(mount, value={**mount.value, "read_only": YamlNode(True, mount.location)})
+    return replace(mount, value=":".join((*str(mount.value).split(":")[:2], "ro")))

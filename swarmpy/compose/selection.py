@@ -28,6 +28,7 @@ def select_services(stack: ConvertedStack, chosen: Collection[str]) -> Converted
     known = {service.spec.name: service.short for service in stack.services} | {
         service.short: service.short for service in stack.services
     }
+    known = {short.replace(".", "-"): short for short in known.values()} | known  # as in the commands that we print
     for name in chosen:
         if name not in known:
             hint = did_you_mean(name, known.values()) or ": check its name, and add --profile if it has a profile"

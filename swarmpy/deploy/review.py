@@ -8,7 +8,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from swarmpy.compose.placement import impossible_constraints, unmet_placement
-from swarmpy.compose.refusals import locate
+from swarmpy.compose.refusals import deploy_error, locate
 from swarmpy.compose.selection import check_dependencies
 from swarmpy.deploy.admission import StackReview, review_stack
 from swarmpy.deploy.compose_defaults import apply_compose_defaults
@@ -20,6 +20,8 @@ from swarmpy.deploy.preparation import keep_deployed_protection, resolve_images
 from swarmpy.deploy.table import find_image_volumes
 from swarmpy.errors import Problem, SwarmError
 from swarmpy.model.deploys.stack_plan import Severity
+from swarmpy.model.storage.image_volumes import unnamed_data_paths
+from swarmpy.model.storage.mounts import normalize_path
 from swarmpy.util.aio.exception_groups import unwrap_exception_group
 
 if TYPE_CHECKING:
@@ -84,11 +86,29 @@ async def review_final(
     completed = await apply_compose_defaults(cluster, resolver, stack, existing)
     if request.take_over is None:  # skipped for an adoption: the database already ran with these mounts
         await check_data_directories(resolver, request.name, completed.services, existing)
+    await _check_volumes_from(listener, request.name, completed.services, resolver)
     completed = keep_deployed_protection(listener, completed, existing)
     image_volumes = {} if request.quiet else await find_image_volumes(resolver, completed.services, existing)
     review = await review_stack(listener, client, request, completed, existing, image_volumes)
     review.raise_errors(request.name)
     return review
+
+
+async def _check_volumes_from(
+    listener: MessageListener, stack: str, services: Sequence[StackService], resolver: ServiceImageResolver
+) -> None:
+    """Raise an error if a service would lack data that `volumes_from` shares under Compose: a volume without a name."""
+    tasks, errors = {service.short: service.spec.task for service in services}, list["StackDiagnostic"]()
+    for service in services:
+        own = {normalize_path(mount.target) for mount in service.spec.task.container.mounts}
+        for other in filter(tasks.__contains__, service.volumes_from):
+            if (declared := await resolver.predict_volumes(tasks[other].container.image)) is None:
+                listener.warn_once(f"Note: {service.short} gets the volumes that {other} lists, but none of its image")
+            for path in sorted(set(unnamed_data_paths(tasks[other], declared or ())) - own):
+                message = f"volumes_from cannot share the unnamed volume at {path}: mount a named one there in {other}"
+                errors += locate(service, [Problem("", message)])
+    if errors:
+        raise deploy_error("", stack, (), errors)
 
 
 def _check_images(

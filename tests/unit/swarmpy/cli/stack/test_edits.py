@@ -31,24 +31,19 @@ EDITS = [
         {"network_mode: 'service:b'": ""},
     ),
     (
-        stack("volumes_from: [b]", "volumes: ['v:/v']", "volumes: {v: }"),
-        "remove it, and add v:/v to the volumes of a",
-        {"volumes_from: [b]": "volumes: ['v:/v']"},
+        stack("volumes_from: [b]", "volumes: [/v]", "volumes: {v: }"),
+        "b lists no named volume: mount one at its data",
+        {"[/v]": "['v:/v']"},
     ),
     (
-        stack("volumes: ['w:/w'], volumes_from: ['b:ro']", "volumes: ['v:/v', 'w:/w']", "volumes: {v: , w: }"),
-        "remove it, and add v:/v:ro to the volumes of a",
-        {"], volumes_from: ['b:ro']": ", 'v:/v:ro']"},
+        stack("volumes_from: [b]", "volumes: ['v:/v', /w]", "volumes: {v: , w: }"),
+        "the unnamed volume at /w: mount a named one there in b",
+        {" /w]": " 'w:/w']"},
     ),
     (
-        stack("volumes: ['v:/v'], volumes_from: [b]", "volumes: ['v:/v']", "volumes: {v: }"),
-        "remove it, since a has its own mounts at all of those paths",
-        {", volumes_from: [b]": ""},
-    ),
-    (
-        stack("depends_on: [b.c]").replace("  b:", "  b.c:"),
-        "rename it to b-c, also in depends_on, and add b.c to its network aliases",
-        {"[b.c]": "[b-c]", "b.c: {": "b-c: {networks: {default: {aliases: [b.c]}}, "},
+        stack("volumes_from: [b]", "volumes_from: [c]", "  c: {image: x, volumes: ['v:/v']}\nvolumes: {v: }"),
+        "name the services that list the volumes themselves",
+        {"[b]": "[c]"},
     ),
     ("a:\n  image: x\n", "add `services:` above a, and indent what follows", {"a:\n": "services:\n  a:\n  "}),
     (
