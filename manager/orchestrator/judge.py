@@ -325,7 +325,8 @@ def _has_half_initialized_data(context: ServiceContext, slot: JudgedSlot) -> Fin
 def _has_run_once(context: ServiceContext, slot: JudgedSlot) -> Finding | None:
     if slot.head is not slot.last or not _is_finished(context.service, slot.head):
         return None
-    if not (sign := sign_of_server(context.service)):
+    spec = context.service.spec
+    if context.service.restart == spec.restart or not (sign := sign_of_server(spec)):  # only a trial can fail
         return _GOOD
     text = f"task {slot.head.slot_id} exited with code 0 and is not run again, but the service has {sign}"
     return Finding(VerdictState.BAD, Reason.EXITED_EARLY, f"{text}: {RESTART_ADVICE}")

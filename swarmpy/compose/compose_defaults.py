@@ -17,7 +17,7 @@ from swarmpy.model.allowlist.changes import with_fields
 from swarmpy.model.spec.service_spec import FileDefaults, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime
 from swarmpy.model.validate import validate_service
-from swarmpy.model.workload.run_once import looks_like_default, with_restart_condition
+from swarmpy.model.workload.run_once import looks_like_default, sign_of_server, with_restart_condition
 
 
 def with_restart_default(service: StackService, deployed: ServiceSpec | None) -> ServiceSpec:
@@ -65,13 +65,12 @@ def with_file_defaults(
 def _may_run_once(service: StackService) -> bool:
     """Return whether a service may be a one-off command, such as a migration.
 
-    Such a service has no restart policy, ports or health check, and no setting that is meant for a swarm.
+    Such a service has no restart policy, no sign of a server, and no setting that is meant for Docker Swarm.
     """
     keys = _keys(service)  # a `restart` key has already been rewritten as `deploy.restart_policy`
     return (
         service.spec.task.runtime is Runtime.CONTAINER
-        and not service.spec.endpoint.ports
-        and keys.keys().isdisjoint(("healthcheck", "x-swarmpy"))
+        and not (service.spec.mode.kind.is_job or sign_of_server(service.spec))
         and child_mapping(keys, "deploy").keys() <= {"resources"}
     )
 

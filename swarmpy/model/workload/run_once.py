@@ -8,9 +8,10 @@ a database, and the stack file does not say which. So the decision depends on wh
     it had stayed up for longer than a deploy waits  not restarted, and reported as an issue
     none of these                                    not restarted
 
-A service with ports, a check or settings for a swarm is more likely a server or a worker, so its spec has Docker's
-policy `any`. The rules above still apply while it is *on trial*: from its creation until it has outlasted a deploy.
-A seed script never does, so it runs once. If the service looks like a server, its exit fails the deploy.
+How long a task runs does not tell a seed script from a worker that exits with 0 to be restarted, so the file decides.
+A service with a `sign_of_server`, or with Docker Swarm's `deploy` settings, has that program's default policy `any`.
+The rules above still apply while it is *on trial*: from its creation until it has outlasted a deploy. If it has a sign
+of a server, its exit then fails the deploy.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.spec.service_spec import RestartPolicy, ServiceSpec
+from swarmpy.model.spec.service_spec import Healthcheck, RestartPolicy, ServiceSpec
 from swarmpy.model.states import RestartCondition, Runtime, TaskState
 from swarmpy.model.workload.rollout_progress import first_monitor_s, is_update_open
 from swarmpy.model.workload.service import Service
@@ -48,7 +49,7 @@ def looks_like_default(spec: ServiceSpec) -> bool:
     marker, so that services deployed by release 0.5.0 are recognized too.
     """
     task = spec.task
-    is_plain = task.runtime is Runtime.CONTAINER and task.container.healthcheck is None
+    is_plain = task.runtime is Runtime.CONTAINER and not _is_enabled(task.container.healthcheck)
     return task.restart == _DEFAULT_POLICY and is_plain and not (spec.endpoint.ports or spec.mode.kind.is_job)
 
 
@@ -68,17 +69,20 @@ def has_passed_trial(service: Service, tasks: Iterable[Task]) -> bool:
     return verdict is not None and verdict.state is VerdictState.GOOD and not has_finished
 
 
-def sign_of_server(service: Service) -> str:
-    """Return the setting that suggests that a service on trial is meant to keep running, if it has one."""
-    spec, container = service.spec, service.spec.task.container
-    tests = (check.test for check in (container.healthcheck, container.readiness) if check is not None)
+def sign_of_server(spec: ServiceSpec) -> str:
+    """Return the setting that suggests that a service is meant to keep running, if it has one."""
     signs = {
         "a route": spec.routes,
         "ports": spec.endpoint.ports,
-        "a check": any(test[:1] != ("NONE",) for test in tests),
+        "a check": _is_enabled(spec.task.container.healthcheck) or _is_enabled(spec.task.container.readiness),
         "several replicas": spec.mode.replicas > 1,
+        "autoscaling": spec.autoscaling,
     }
-    return next((sign for sign, applies in signs.items() if applies and service.restart != spec.restart), "")
+    return next((sign for sign, applies in signs.items() if applies), "")
+
+
+def _is_enabled(check: Healthcheck | None) -> bool:
+    return check is not None and check.test[:1] != ("NONE",)
 
 
 def must_keep_running(service: Service) -> bool:

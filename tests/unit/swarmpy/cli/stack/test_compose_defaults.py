@@ -40,6 +40,11 @@ def volumes(task):
     [
         ("command: migrate", RestartCondition.ON_FAILURE),
         ("mem_limit: 64m", RestartCondition.ON_FAILURE),
+        ("x-swarmpy: {volume_affinity: none}", RestartCondition.ON_FAILURE),
+        ("healthcheck: {disable: true}", RestartCondition.ON_FAILURE),
+        ("x-swarmpy: {readiness: {test: 'true'}}", RestartCondition.ANY),
+        ("x-swarmpy: {routes: ['a.test:80,tls=off']}", RestartCondition.ANY),
+        ("cpus: 1, x-swarmpy: {autoscaling: {min: 1, max: 3, cpu: 70%}}", RestartCondition.ANY),
         ("restart: always", RestartCondition.ANY),
         ("restart: 'no'", RestartCondition.NONE),
         ("ports: ['80:80']", RestartCondition.ANY),
@@ -56,7 +61,7 @@ def test_service_that_may_run_once_is_not_restarted_after_success(manager, clust
 @pytest.mark.parametrize(
     ("keys", "defaults", "expected"),
     [
-        ("x-swarmpy: {volume_affinity: none}", Defaults.SAFE, True),
+        ("deploy: {labels: [a=b]}", Defaults.SAFE, True),
         ("ports: ['80:80']", Defaults.SAFE, True),
         ("ports: ['80:80']", Defaults.DOCKER, False),
         ("ports: ['80:80'], restart: always", Defaults.SAFE, False),
