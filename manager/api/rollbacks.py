@@ -36,7 +36,7 @@ from swarmpy.manager.policy.history import (
 from swarmpy.manager.policy.restore_points import latest_point
 from swarmpy.manager.policy.restored_policy import keep_safeguards, undo_warnings, with_rotations_since
 from swarmpy.manager.policy.undo import rerun_reason
-from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.interface import Transactor
 from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -59,7 +59,7 @@ MAX_SERVICES_PER_TRANSACTION: Final = 12
 class RollbacksApi:
     """Lists and restores earlier versions."""
 
-    def __init__(self, store: ApiStore, clock: Clock, random_bytes: RandomBytes) -> None:
+    def __init__(self, store: Transactor, clock: Clock, random_bytes: RandomBytes) -> None:
         self._store = store
         self._clock = clock
         self._random_bytes = random_bytes

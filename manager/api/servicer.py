@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Mapping
 from contextlib import aclosing
 from functools import partial
@@ -33,6 +34,7 @@ from swarmpy.manager.api.networks import NetworksApi
 from swarmpy.manager.api.nodes import DemotionCheck, NodesApi
 from swarmpy.manager.api.paging import fill_page
 from swarmpy.manager.api.plan.planner import check_stack
+from swarmpy.manager.api.plan.writes import TrialStore
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.raft_status import RaftStatusReporter
 from swarmpy.manager.api.reboots import RebootsApi
@@ -256,7 +258,26 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
     async def CheckSpec(self, request: pb.CheckSpecRequest, context: Any) -> pb.CheckSpecResponse:
         if request.plan:
             return await check_stack(self._store, self._paths, request.plan, self._clock.now())
+        if request.HasField("action"):
+            return pb.CheckSpecResponse(warnings=await self._try_action(request.action))
         return dry_run(unfiltered(self._store.view()), request)
+
+    async def _try_action(self, action: pb.CheckSpecRequest.Action) -> list[str]:
+        """Make a restart or a rollback on an overlay of the store, and return its warnings."""
+        store, service = TrialStore(self._store.overlay()), self._services.get(action.service_id)
+        services = ServicesApi(store, self._clock, os.urandom, self._reports)
+        rollbacks = RollbacksApi(store, self._clock, os.urandom)
+        match action.kind:
+            case "restart":
+                return (await services.restart(service.id, ""))[1]
+            case "rollback" if action.to_spec_version:
+                return (await rollbacks.restore_version(service.id, service.version, action.to_spec_version, ""))[1]
+            case "rollback":
+                return (await services.update(service.id, service.version, None, ""))[1]
+            case "rollback-stack":
+                steps = await rollbacks.undo_deploy(service.stack, "", force=False)
+                return [note for step in steps for note in step.notes]
+        raise invalid("the action must be restart, rollback or rollback-stack")
 
     async def ExplainService(self, request: pb.ExplainServiceRequest, context: Any) -> pb.ExplainServiceResponse:
         service = self._services.get(request.ref)

@@ -42,7 +42,7 @@ from swarmpy.manager.api.update_effects import record_restart
 from swarmpy.manager.policy.history import keep_rotations
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
-from swarmpy.manager.store.interface import ApiStore
+from swarmpy.manager.store.interface import Transactor
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -63,7 +63,11 @@ class ServicesApi:
     """Creates, reads, updates and removes services."""
 
     def __init__(
-        self, store: ApiStore, clock: Clock, random_bytes: RandomBytes, reports: Callable[[], Mapping[str, StatsReport]]
+        self,
+        store: Transactor,
+        clock: Clock,
+        random_bytes: RandomBytes,
+        reports: Callable[[], Mapping[str, StatsReport]],
     ) -> None:
         self._reports = reports
         self._store = store

@@ -1,4 +1,4 @@
-"""The store's two interfaces: what it needs from the Raft log, and what API handlers may use of it."""
+"""The store's interfaces: what it needs from the Raft log, and what API handlers may use of it."""
 
 from __future__ import annotations
 
@@ -29,18 +29,22 @@ class Proposer(Protocol):
         """
 
 
-class ApiStore(Protocol):
+class Transactor(Protocol):
+    """The part of `ApiStore` that the store of a dry run has too."""
+
+    def view(self) -> StoreView: ...
+
+    async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R: ...
+
+
+class ApiStore(Transactor, Protocol):
     """Implemented by `Store`, which documents the methods, and by the wrapper that applies the caller's permissions."""
 
     @property
     def revision(self) -> int: ...
-
-    def view(self) -> StoreView: ...
 
     def overlay(self) -> PendingWritesView: ...
 
     def watch(self, *tables: Table[Any], since: int | None = None, service_id: str = "") -> Watch: ...
 
     def snapshot(self) -> Snapshot: ...
-
-    async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R: ...

@@ -5,7 +5,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import AbstractAsyncContextManager, aclosing
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Literal
 
 import msgspec
 
@@ -414,6 +414,19 @@ class Services:
         conflicts = tuple(Problem(conflict.path, conflict.message) for conflict in response.conflicts)
         warnings, notes = tuple(response.warnings), tuple(response.notes)
         return SpecCheck(refusals, stored, response.user, warnings, conflicts, response.data_image, notes)
+
+    async def preview(
+        self, ref: str, action: Literal["restart", "rollback", "rollback-stack"], *, to: int | None = None
+    ) -> tuple[str, ...]:
+        """Return the warnings that an action on a service or its stack would return, or raise its error.
+
+        Nothing is changed. `to` is as in `rollback`. There are no warnings until the upgrade from 0.9.0 is finalized.
+        """
+        response = await self._call(self._stub.GetCluster, pb.GetClusterRequest())
+        if response.cluster.feature_level < features.DATA_RULES:  # COMPAT(0.11.0): 0.9.0 cannot try an action
+            return ()
+        tried = pb.CheckSpecRequest.Action(service_id=ref, kind=action, to_spec_version=to)
+        return tuple((await self._call(self._stub.CheckSpec, pb.CheckSpecRequest(action=tried))).warnings)
 
     async def check_routes(self, stack: str, specs: Sequence[ServiceSpec]) -> None:
         """Raise FAILED_PRECONDITION if deploying a stack's specs, in this order, would exceed a limit on routes."""

@@ -270,6 +270,8 @@ async def test_edit_environment_with_a_preview(site, page):
     await expect(page.locator("#comparison")).to_contain_text("environment OTHER")
     await page.get_by_role("button", name="Roll back to version 1").click()
     await expect(page.locator("dialog[open] .changes dt")).to_have_text(["environment MODE", "environment OTHER"])
+    await expect(page.locator("dialog[open] [type=submit]")).to_be_enabled()  # once its warnings have arrived
+    await expect(page.locator("dialog[open] .form-error")).to_be_empty()
     await site.client.services.remove("edited")
 
 

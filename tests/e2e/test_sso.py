@@ -193,10 +193,10 @@ async def test_the_shared_dashboard_serves_each_user_their_own_view(team):
         await expect(page).to_have_title("Sign in · swarmpy")
     await admin.get_by_role("button", name="Sign out").click()
     await expect(admin).to_have_title("Sign in · swarmpy")
-    await assert_an_operator_is_warned_before_scaling(team.swarm.client, admin)
+    await assert_an_operator_is_warned_first(team.swarm.client, admin)
 
 
-async def assert_an_operator_is_warned_before_scaling(client, page):
+async def assert_an_operator_is_warned_first(client, page):
     spec = in_stack("shop", process_spec("large", "true", replicas=0))
     await client.services.create(replace(spec, task=replace(spec.task, reservations=Resources(memory_bytes=2**50))))
     token = await client.tokens.create("ops", grants=[grant("operator", "shop")])
@@ -209,6 +209,14 @@ async def assert_an_operator_is_warned_before_scaling(client, page):
     assert (await client.services.get("shop_large")).service.spec.mode.replicas == 0
     await page.get_by_role("button", name="Scale anyway").click()
     await expect(page.locator("#ready")).to_have_text("0 of 2")
+    for button in ("Roll back", "Restart"):
+        before = (await client.services.get("shop_large")).service.spec
+        await page.get_by_role("button", name=button, exact=True).click()
+        await expect(page.locator("dialog[open] .panel")).to_contain_text("no node is large enough")
+        assert (await client.services.get("shop_large")).service.spec == before
+        await page.get_by_role("button", name=f"{button} anyway").click()
+        await expect(page.locator("dialog[open]")).to_have_count(0)
+        assert (await client.services.get("shop_large")).service.spec != before
     await client.services.remove("shop_large")
 
 

@@ -1,12 +1,13 @@
-"""The writes of a deploy, made on an overlay of the store that is then discarded."""
+"""The writes of a dry run, made on an overlay of the store that is then discarded."""
 
 from __future__ import annotations
 
+import asyncio
 import os
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import count
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 from msgspec.structs import replace
 
@@ -14,6 +15,7 @@ from swarmpy.compose.plan import without_ports
 from swarmpy.manager.access.admission import check_changes
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.access.quotas import quota_violations
+from swarmpy.manager.access.visibility import FilteredView
 from swarmpy.manager.api.payloads import encrypt_if_secret
 from swarmpy.manager.api.service_writes import WriteOptions, create_service, remove_service, update_service
 from swarmpy.manager.deploys.results import find_service
@@ -21,6 +23,7 @@ from swarmpy.manager.store.limits import StoreLimits
 from swarmpy.manager.store.overlay import PendingWritesView
 from swarmpy.manager.store.tables import CONFIGS, NETWORKS, PAYLOADS, SECRETS, SERVICES, SWARM_IMAGES, Table
 from swarmpy.manager.store.transaction import OverlayTransaction, Transaction
+from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.quota import QuotaViolation
 from swarmpy.model.networking.network import NetworkSpec
 from swarmpy.model.spec.config import ConfigSpec
@@ -31,8 +34,25 @@ from swarmpy.model.spec.swarm_image import SwarmImage
 from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.service import Service
 
+R = TypeVar("R")
+
 _DEPLOY_ID: Final = "plan"
 _SPECS: Final[dict[Table[Any], type[Any]]] = {NETWORKS: NetworkSpec, SECRETS: SecretSpec, CONFIGS: ConfigSpec}
+
+
+class TrialStore:
+    """The store of a dry run, whose transactions write to an overlay."""
+
+    def __init__(self, overlay: PendingWritesView) -> None:
+        self._overlay = overlay
+
+    def view(self) -> StoreView:
+        return self._overlay if (caller := current_caller()).is_admin else FilteredView(self._overlay, caller)
+
+    async def update(self, change: Callable[[Transaction], R], *, request_id: str = "") -> R:
+        await asyncio.sleep(0)  # a large stack takes many transactions
+        with _transaction(self._overlay) as tx:
+            return change(tx)
 
 
 class TrialWrites:
@@ -44,7 +64,7 @@ class TrialWrites:
 
     def store_object(self, table: Table[Any], spec: Any) -> None:
         """Create a network, secret or config, or update a secret or config. Without data, only its labels change."""
-        with self._transaction() as tx:
+        with _transaction(self.view) as tx:
             row = next(iter(tx.find(table, "name", spec.name)), None)
             if row is None:
                 tx.create(table, encrypt_if_secret(tx, table.row(id=next(self._ids), spec=spec), os.urandom))
@@ -65,7 +85,7 @@ class TrialWrites:
             self.put(SWARM_IMAGES, SwarmImage(id=reference, stack=self._stack, pushed_at=1.0))
 
     def remove_service(self, name: str) -> None:
-        with self._transaction() as tx:
+        with _transaction(self.view) as tx:
             if service := find_service(tx, self._stack, name):
                 remove_service(tx, service, _DEPLOY_ID, self._now_s)
 
@@ -80,7 +100,7 @@ class TrialWrites:
         """
         caller, ports = current_caller(), [port for port in spec.endpoint.ports if port.published]
         options = WriteOptions(deploy_id=_DEPLOY_ID)
-        with self._transaction() as tx:
+        with _transaction(self.view) as tx:
             for holder in later if ports else ():
                 if released := without_ports(holder.spec, ports):
                     update_service(tx, holder, released, options, self._now_s)
@@ -101,12 +121,13 @@ class TrialWrites:
     def relabel(self, service: Service, labels: dict[str, str]) -> None:
         self.put(SERVICES, replace(service, spec=replace(service.spec, labels=service.spec.labels | labels)))
 
-    @contextmanager
-    def _transaction(self) -> Iterator[Transaction]:
-        tx = OverlayTransaction(self.view, StoreLimits())
-        try:
-            yield tx
-        except BaseException:
-            tx.rollback()
-            raise
-        self.view.revision = tx.revision
+
+@contextmanager
+def _transaction(overlay: PendingWritesView) -> Iterator[Transaction]:
+    tx = OverlayTransaction(overlay, StoreLimits())
+    try:
+        yield tx
+    except BaseException:
+        tx.rollback()
+        raise
+    overlay.revision = tx.revision

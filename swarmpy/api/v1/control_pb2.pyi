@@ -1431,11 +1431,39 @@ class CheckSpecRequest(_message.Message):
         def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
         def WhichOneof(self, oneof_group: _Never) -> None: ...
 
+    @_typing.final
+    class Action(_message.Message):
+        """the response has its warnings, and the call fails if the action would"""
+
+        DESCRIPTOR: _descriptor.Descriptor
+
+        SERVICE_ID_FIELD_NUMBER: _builtins.int
+        KIND_FIELD_NUMBER: _builtins.int
+        TO_SPEC_VERSION_FIELD_NUMBER: _builtins.int
+        service_id: _builtins.str
+        kind: _builtins.str
+        """restart, rollback, or rollback-stack for the service's stack"""
+        to_spec_version: _builtins.int
+        """for a rollback; 0 for the previous spec"""
+        def __init__(
+            self,
+            *,
+            service_id: _builtins.str = ...,
+            kind: _builtins.str = ...,
+            to_spec_version: _builtins.int = ...,
+        ) -> None: ...
+        _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+        def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+        _ClearFieldArgType: _TypeAlias = _typing.Literal["kind", b"kind", "service_id", b"service_id", "to_spec_version", b"to_spec_version"]  # noqa: Y015
+        def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+        def WhichOneof(self, oneof_group: _Never) -> None: ...
+
     SERVICE_FIELD_NUMBER: _builtins.int
     NETWORK_FIELD_NUMBER: _builtins.int
     SECRET_FIELD_NUMBER: _builtins.int
     CONFIG_FIELD_NUMBER: _builtins.int
     ROUTES_FIELD_NUMBER: _builtins.int
+    ACTION_FIELD_NUMBER: _builtins.int
     REPLACED_FIELD_NUMBER: _builtins.int
     EMPTY_DIRECTORIES_FIELD_NUMBER: _builtins.int
     PLAN_FIELD_NUMBER: _builtins.int
@@ -1454,6 +1482,8 @@ class CheckSpecRequest(_message.Message):
         """fails with FAILED_PRECONDITION if they exceed the swarm's limits together"""
 
     @_builtins.property
+    def action(self) -> Global___CheckSpecRequest.Action: ...
+    @_builtins.property
     def replaced(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """services of the same stack that give up their ports and routes in the same deploy"""
 
@@ -1469,15 +1499,16 @@ class CheckSpecRequest(_message.Message):
         secret: _types_pb2.SecretSpec | None = ...,
         config: _types_pb2.ConfigSpec | None = ...,
         routes: Global___CheckSpecRequest.StackRoutes | None = ...,
+        action: Global___CheckSpecRequest.Action | None = ...,
         replaced: _abc.Iterable[_builtins.str] | None = ...,
         empty_directories: _abc.Iterable[_builtins.str] | None = ...,
         plan: _builtins.bytes = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "network", b"network", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "config", b"config", "network", b"network", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["config", b"config", "empty_directories", b"empty_directories", "network", b"network", "plan", b"plan", "replaced", b"replaced", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["action", b"action", "config", b"config", "empty_directories", b"empty_directories", "network", b"network", "plan", b"plan", "replaced", b"replaced", "routes", b"routes", "secret", b"secret", "service", b"service", "spec", b"spec"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
-    _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config", "routes"]  # noqa: Y015
+    _WhichOneofReturnType_spec: _TypeAlias = _typing.Literal["service", "network", "secret", "config", "routes", "action"]  # noqa: Y015
     _WhichOneofArgType_spec: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def WhichOneof(self, oneof_group: _WhichOneofArgType_spec) -> _WhichOneofReturnType_spec | None: ...
 

@@ -45,7 +45,9 @@ async def scale(client: Client, service_id: str, form: Form) -> list[str] | Pane
     return [f"Scaling {written.service.name} to {replicas}", *written.warnings]
 
 
-async def restart(client: Client, service_id: str, form: Form) -> list[str]:
+async def restart(client: Client, service_id: str, form: Form) -> list[str] | Panel:
+    if panel := ask_first(form, await client.services.preview(service_id, "restart"), "Restart"):
+        return panel
     written = await client.services.restart(service_id)
     verb = "Running" if written.service.spec.mode.kind.is_job else "Restarting"
     return [f"{verb} {written.service.name}", *written.warnings]
@@ -135,20 +137,24 @@ def _effect(old: ServiceSpec, new: ServiceSpec) -> str:
     return "The tasks keep running."
 
 
-async def roll_back(client: Client, service_id: str, form: Form) -> list[str]:
+async def roll_back(client: Client, service_id: str, form: Form) -> list[str] | Panel:
     service = await _unchanged_service(client, service_id, form)
+    if panel := ask_first(form, await client.services.preview(service_id, "rollback"), "Roll back"):
+        return panel
     written = await client.services.rollback(service)
     return [f"Rolling back {service.name}", *written.warnings]
 
 
-async def restore(client: Client, service_id: str, form: Form) -> list[str]:
+async def restore(client: Client, service_id: str, form: Form) -> list[str] | Panel:
     version = _number(form, "version", MAX_NUMBER)
     service = await _unchanged_service(client, service_id, form)
+    if panel := ask_first(form, await client.services.preview(service_id, "rollback", to=version), "Roll back"):
+        return panel
     written = await client.services.rollback(service, to=version)
     return [f"Rolling {service.name} back to version {version}", *written.warnings]
 
 
-async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[str]:
+async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[str] | Panel:
     """Undo the latest deploy of a service's stack.
 
     The URL identifies the stack by one of its services, because a stack's name may not be safe in a URL.
@@ -158,10 +164,10 @@ async def roll_back_stack(client: Client, service_id: str, form: Form) -> list[s
     members = await client.services.list(ServiceFilter(labels={STACK_LABEL: stack}))
     if any(member.service.spec_revision > revision for member in members):
         raise _changed_since_opened(f"stack {stack}")
-    steps, messages = await client.services.rollback_stack(stack), list[str]()
-    for step in steps:
-        notes = (f"skipped, because {step.skip_reason}",) if step.skip_reason else step.warnings
-        messages += (f"{step.name}: {note}" for note in notes)
+    if panel := ask_first(form, await client.services.preview(service_id, "rollback-stack"), "Roll back"):
+        return panel
+    steps = await client.services.rollback_stack(stack)
+    messages = [note for step in steps for note in step.notes]
     if all(step.skip_reason for step in steps):
         raise precondition("\n".join(("no service was rolled back", *messages)))
     return [f"Rolling back {stack}", *messages]

@@ -97,3 +97,9 @@ class StackRollbackStep(Model, frozen=True):
     skip_reason: str = ""
     warnings: tuple[str, ...] = ()
     is_recreated: bool = False
+
+    @property
+    def notes(self) -> list[str]:
+        """The reason for skipping the service, or else the warnings. Each starts with the service's name."""
+        texts = (f"skipped, because {self.skip_reason}",) if self.skip_reason else self.warnings
+        return [f"{self.name}: {text}" for text in texts]
