@@ -419,6 +419,12 @@ BUGS = {
         symptom="rule 80: .* have not left",
         seed=80_000,
     ),
+    "a task is ready before it listens where its predecessor did": Bug(
+        (Patch(assignments, "with_expected_ports", lambda _: lambda *arguments: arguments[-1]),),
+        needed=set(),
+        symptom="rule 102",
+        seed=21_000,
+    ),
     "an undo leaves a renamed service removed": Bug(
         (Patch(undoing, "_recreate", always(None)),),
         needed=set(),

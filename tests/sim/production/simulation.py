@@ -27,6 +27,7 @@ from tests.sim.production.domains import Domains
 from tests.sim.production.ending import Ending, Remedies
 from tests.sim.production.failing_checks import FailingChecks
 from tests.sim.production.faults import Faults
+from tests.sim.production.file_defaults import FileDefaultDeploys
 from tests.sim.production.health_rules import HealthObserver
 from tests.sim.production.maintenance import Maintenance
 from tests.sim.production.missing_programs import MissingPrograms
@@ -58,6 +59,8 @@ OUTAGES = 4
 FIRST_STACK_SEED = 20_000
 """The seeds from this one on deploy the whole stack of `stacks.py` instead."""
 STACK_DEPLOYS = 5
+FILE_SEEDS = range(21_000, 22_000)
+"""These of them deploy the stack of `file_defaults.py`."""
 DIRECTORY_SEEDS = range(50_000, 51_000)
 """These seeds have the services of `directories.py` instead."""
 DIRECTORY_BACKUP_SEEDS = DIRECTORY_SEEDS[500:]
@@ -111,7 +114,7 @@ def run_seed(seed: int, needed: Set[str] = frozenset()) -> Outcome:
 async def _simulate_stacks(seed: int) -> Outcome:
     model, failure = Model(), ""
     async with simulated_cluster(TaskObserver(model), random.Random(-seed - 1).randbytes) as cluster:
-        stacks = Stacks(cluster, model, random.Random(seed))
+        stacks = (FileDefaultDeploys if seed in FILE_SEEDS else Stacks)(cluster, model, random.Random(seed))
         try:
             await stacks.start()
             for _ in range(STACK_DEPLOYS):

@@ -7,7 +7,8 @@ completes after that many seconds, and one with `-quits` at once.
 
 A node reports the listener of a task with `-server`, which needs no declared port. With `-slowserver` it opens only a
 debugger's port on loopback until `SLOW_START_S`, and with `-loopback` its own port there. A task with
-`-slowready` becomes ready only after `SLOW_READY_S`.
+`-slowready` becomes ready only after `SLOW_READY_S`. One with `-lateserver` listens after `LATE_LISTEN_S`, and its node
+withholds its readiness as a real node does.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.firewall import FirewallSettings
 from swarmpy.model.cluster.host_programs import ProgramFault, ProgramUse, explain_faults
 from swarmpy.model.cluster.node import Capability, NodeDescription, Platform
-from swarmpy.model.networking.endpoints import HostPort, decoder
+from swarmpy.model.networking.endpoints import HostPort, PortHistory, decoder
 from swarmpy.model.networking.route import EdgeSpec, RouteSpec
 from swarmpy.model.reports.stats_report import MIN_PERIOD_S, StatsReport
 from swarmpy.model.spec.service_spec import Resources
@@ -53,6 +54,7 @@ from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import from_proto, to_proto
 from swarmpy.util.clock import Clock
 from swarmpy.worker.dataplane.endpoints import EndpointTable
+from swarmpy.worker.health.port_wait import ExpectedPortTracker
 from swarmpy.worker.session.messages import inventory as inventory_reply
 from swarmpy.worker.session.messages import local_volumes
 from swarmpy.worker.volume import inventory
@@ -69,6 +71,7 @@ LATE_CRASH_S = 7.0
 SLOW_STOP_S = 3.0
 SLOW_START_S = 70.0
 SLOW_READY_S = 40.0
+LATE_LISTEN_S = 15.0
 DEBUG_PORT = 9229
 START_FAULTS = ("crash", "health check", "smoke test")
 DESCRIPTION = NodeDescription(
@@ -442,6 +445,8 @@ class Worker:
             self.crash(process)
         elif process.image.endswith("-quits") or (command[:1] == ("sleep",) and uptime_s >= float(command[1])):
             self._exit(process, state=TaskState.COMPLETE, exit_code=0)
+        elif process.image.endswith("-lateserver"):
+            self._listen_late(process, uptime_s)
         elif not status.ready and uptime_s >= (SLOW_READY_S if process.image.endswith("-slowready") else STARTUP_S):
             closed = tuple(port.target_port for port in status.host_ports if process.image.endswith("-deaf"))
             self._set_status(process, ready=True, ready_since=now_s, closed_ports=closed)
@@ -451,6 +456,14 @@ class Worker:
             ports = (DEBUG_PORT if is_starting else process.port,)
             if (listens, ports) != (status.has_listened, status.listening_ports):
                 self._set_status(process, has_listened=listens, listening_ports=ports)
+
+    def _listen_late(self, process: Process, uptime_s: float) -> None:
+        ports = (process.port,) if uptime_s >= LATE_LISTEN_S else ()
+        if ports != process.status.listening_ports:
+            self._set_status(process, has_listened=True, listening_ports=ports)
+        history = from_proto(self._assignments[process.id].port_history, PortHistory)
+        if not (process.status.ready or ExpectedPortTracker((), 0.0).find_problem(history, ports, uptime_s)):
+            self._set_status(process, ready=True, ready_since=self._clock.now())
 
     def _fail_start(self, process: Process, fault: str, uptime_s: float) -> None:
         if fault == "crash":

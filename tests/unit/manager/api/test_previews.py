@@ -52,7 +52,10 @@ async def test_a_preview_needs_the_operator_role_on_the_stack(action):
     async with access_api() as api:
         service = await deploy_twice(api)
         viewer = await api.user(grant("viewer", "shop"), grant("operator", "bank"))
-        for client, code in ((viewer, Code.PERMISSION_DENIED), (await api.user(grant("operator", "bank")), Code.NOT_FOUND)):
+        for client, code in (
+            (viewer, Code.PERMISSION_DENIED),
+            (await api.user(grant("operator", "bank")), Code.NOT_FOUND),
+        ):
             with pytest.raises(SwarmError) as refused:
                 await client.services.preview(service.id, action)
             assert refused.value.code is code
