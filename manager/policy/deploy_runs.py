@@ -12,7 +12,7 @@ from typing import Final
 
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.commit import Commit
-from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS
+from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.deploy_run import DeployEventKind, DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
@@ -32,7 +32,8 @@ def dependency_closure(name: str, depends_on: Callable[[str], Iterable[str]]) ->
 def unproven_dependencies(view: StoreView, service: Service) -> list[str]:
     """Return a service's dependencies during a deploy, except for unchanged ones with which it has worked before."""
     deploys = [deploy for deploy in stack_deploys(view, service.stack) if deploy.is_active]
-    after = {saved.name: saved.after for deploy in deploys if deploy.run for saved in deploy.run.dependencies}
+    staged = (row for deploy in deploys for row in view.find(STAGED_SERVICES, "deploy_id", deploy.id))
+    after = {row.name: row.desired.after for row in staged if row.desired}
     changed = {entry.name for deploy in deploys for entry in deploy.services if entry.is_changed}
     names = dependency_closure(service.name, lambda name: after.get(name, ()))
     return [name for name in names if name in changed or not (service.baseline and service.baseline.was_running)]

@@ -22,8 +22,9 @@ from swarmpy.model.workload.second_tries import EARLY_S
 from tests.sim.production.model import ADMIN, OPERATOR
 from tests.sim.production.shop import scenario
 from tests.sim.production.stack_releases import APP, Releases, service
-from tests.sim.production.stacks import JOB
+from tests.sim.production.stacks import JOB, backend
 from tests.sim.production.terminal import connect, run_command
+from tests.sim.production.worker import SLOW_START_S
 from tests.support.store import put
 
 SUCCEEDED, FAILED, ROLLED_BACK = DeployResult.SUCCEEDED, DeployResult.FAILED, DeployResult.ROLLED_BACK
@@ -552,3 +553,18 @@ async def test_a_deploy_can_be_canceled_before_its_commit(world):
     with pytest.raises(SwarmError, match="canceled it; it had changed nothing"):
         await steps.commit(begun, [service("web", 2)])
     assert ((await app.finish()).result, app.numbers) == (FAILED, {"web": 1})
+
+
+@scenario
+async def test_a_first_deploy_waits_for_the_backend_of_a_failing_proxy_and_says_so(world):
+    app, cluster = Releases(world.cluster), world.cluster
+    await app.use_safe_defaults()
+    for worker in cluster.workers.values():
+        worker.start_faults = {f"{APP}_proxy": "smoke test"}
+    await app.start(backend("api", 1, fate="-slowserver"), service("proxy", 1, after=["api"], host="app.example"))
+    await cluster.wait(SLOW_START_S - 1)
+    verdict = cluster.service(f"{APP}_proxy").current_verdict
+    assert verdict.message == f"waiting for {APP}_api, which it depends on, to listen on a port"
+    for worker in cluster.workers.values():
+        worker.start_faults = {}
+    assert (await app.finish()).result is SUCCEEDED

@@ -11,10 +11,10 @@ from swarmpy.manager.orchestrator.loop import Orchestrator
 from swarmpy.manager.orchestrator.service_context import Observations, ServiceContext
 from swarmpy.manager.policy.health import is_being_judged
 from swarmpy.manager.policy.history import current_entry, earlier_versions
-from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, STACK_DEPLOYS, TASKS
+from swarmpy.manager.store.tables import CLUSTERS, SERVICE_VERSIONS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES, TASKS
 from swarmpy.model import features
 from swarmpy.model.cluster.cluster import Cluster
-from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun
+from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.networking.endpoints import HostPort, TargetPort
@@ -29,7 +29,6 @@ from swarmpy.model.spec.service_spec import (
     UpdateConfig,
 )
 from swarmpy.model.states import FailureAction, NodeState, Runtime, TaskState, UpdateOrder, UpdateState
-from swarmpy.model.storage.restore_point import SavedService
 from swarmpy.model.workload.service import version_id
 from swarmpy.model.workload.verdict import VerdictState
 from swarmpy.reasons import Reason
@@ -313,8 +312,10 @@ async def deploy_behind_proxy(world, backend, *, depends_on=("api",)):
         is_up = any(other.has_listened for other in world.cluster.tasks("api"))
         return (serves if is_up else stalls(Reason.SMOKE_TEST_FAILED.value))(task, uptime_s)
 
-    run = DeployRun(phase=DeployPhase.APPLYING, dependencies=(SavedService("web", after=depends_on),))
+    run = DeployRun(phase=DeployPhase.APPLYING)
     await put(world.store, STACK_DEPLOYS, StackDeploy(id="first", stack="shop", run=run))
+    desired = DesiredService(service_spec("web"), after=depends_on)
+    await put(world.store, STAGED_SERVICES, StagedService("first/web", "first", "shop", "web", desired))
     template = TaskSpec(runtime=Runtime.CONTAINER, container=ContainerSpec(image="app:0"))
     await world.deploy(backend, "api", endpoint=EndpointSpec(), task=template)
     await world.deploy(proxy)
