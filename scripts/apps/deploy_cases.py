@@ -156,7 +156,7 @@ _SLOW_REPLICAS: Final = (
     Edit(
         "services:\n",
         "services:\n  gate:\n    image: python:3\n    init: true\n    deploy: {replicas: 3}\n"
-        "    command: sh -c 'sleep 15; exec python -m http.server --directory /srv 9000'\n",
+        "    command: sh -c 'sleep 15; exec python -m http.server --directory /etc 9000'\n",
     ),
     Edit(
         "location / {",
