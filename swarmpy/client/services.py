@@ -425,7 +425,7 @@ class Services:
         response = await self._call(self._stub.GetCluster, pb.GetClusterRequest())
         if response.cluster.feature_level < features.DATA_RULES:  # COMPAT(0.11.0): 0.9.0 cannot try an action
             return ()
-        tried = pb.CheckSpecRequest.Action(service_id=ref, kind=action, to_spec_version=to)
+        tried = pb.CheckSpecRequest.Action(service_id=ref, kind=action, to_spec_version=to or 0)
         return tuple((await self._call(self._stub.CheckSpec, pb.CheckSpecRequest(action=tried))).warnings)
 
     async def check_routes(self, stack: str, specs: Sequence[ServiceSpec]) -> None:

@@ -138,8 +138,8 @@ def said(text: str) -> list[str]:
             "7: driver is not a key of a Compose file; driver belongs to one of the networks or volumes: indent it",
         ),
         (
-            "services:\n  my.web:\n    image: a\n",
-            "at both ends; rename it to my-web, also in depends_on, and add my.web to its network aliases",
+            "services:\n  my.web.:\n    image: a\n",
+            "with a letter or digit at both ends",
         ),
         (
             "services:\n  ${X}:\n    image: a\n",
