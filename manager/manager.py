@@ -55,6 +55,8 @@ from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.image_source import ImageSource
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
+from swarmpy.manager.backups.restore_test_source import RestoreTestSource
+from swarmpy.manager.backups.restore_test_starter import RestoreTestStarter
 from swarmpy.manager.ca.authority import CertificateAuthority
 from swarmpy.manager.ca.bootstrap import BootstrapServer, admit_node
 from swarmpy.manager.ca.rotations import KeyRotationReconciler
@@ -482,7 +484,12 @@ class Manager:
             ),
             AuxiliaryLoop.MOVE_NOTICES: lambda: MoveAnnouncer(store, clock, identity, dispatcher.connected_nodes),
             AuxiliaryLoop.BACKUPS: lambda: BackupRunner(
-                store, clock, self._backup_calls, dispatcher.is_silent, self._boot
+                store,
+                clock,
+                self._backup_calls,
+                RestoreTestStarter(store, clock, self._random_bytes, self._stats),
+                dispatcher.is_silent,
+                self._boot,
             ),
             AuxiliaryLoop.SWARM_IMAGES: self._create_image_replicator,
             AuxiliaryLoop.TRANSFERS: self._create_transfer_runner,
@@ -502,6 +509,7 @@ class Manager:
             TransferKind.MOVE: MoveSource(nodes, self._clock),
             TransferKind.IMPORT: UploadedSource(),
             TransferKind.RESTORE: BackupSource(self._store, self._clock, self._random_bytes, self._backup_calls),
+            TransferKind.TEST: RestoreTestSource(self._store, self._clock, self._random_bytes, self._backup_calls),
         }
         return TransferRunner(self._store, self._clock, nodes, sources, self._dispatcher.claims.reported_copy)
 

@@ -32,6 +32,7 @@ class Reason(enum.StrEnum):
     NO_RUNNING_TASK = "no_running_task"
     PORT_CLOSED = "port_closed"
     COMMAND_FAILED = "command_failed"
+    BACKUP_UNUSABLE = "backup_unusable"  # a server does not work with the restored data
     TARGET_DISCONNECTED = "target_disconnected"
     LOCK_NOT_DELETED = "lock_not_deleted"
     IMAGE_VANISHED = "image_vanished"

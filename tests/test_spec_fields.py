@@ -58,7 +58,7 @@ COMMAND_LINES = (
     "--primary-cmd is-leader --primary-interval 2s db",
     """
     --mount src=db,dst=/db --backup-schedule @hourly --backup-keep forever --backup-dump save --backup-restore load
-    --backup-target main --backup-max-pause 1s --backup-exclude *.log --backup-include /srv
+    --backup-target main --backup-max-pause 1s --backup-exclude *.log --backup-include /srv --backup-test false
     --at-most-one --kill-unhealthy db
     """,
     """
@@ -129,7 +129,7 @@ services:
       kill_unhealthy: true
       backup:
         {schedule: "@hourly", keep: 7d, dump: save, restore: [load], target: main, max_pause: 1s, exclude: ["*.log"],
-         include: /srv}
+         include: /srv, test: false}
   backup:
     command: backup
     deploy: {mode: replicated-job, replicas: 4}

@@ -182,6 +182,7 @@ PURE: Final = (
     "manager/backups/loader.py",
     "manager/backups/lost_data.py",
     "manager/backups/plan.py",
+    "manager/backups/restore_tests.py",
     "manager/backups/restores.py",
     "manager/api/stack_restores.py",
     "manager/deploys/applying.py",

@@ -1,4 +1,4 @@
-"""The issues of backups: missing, failed, overdue and shrunk ones, and failed trial restores. Pure."""
+"""The issues of backups: missing, failed, overdue and shrunk ones, and those that fail their checks. Pure."""
 
 from __future__ import annotations
 
@@ -136,8 +136,17 @@ def _status_issues(view: StoreView, owner: Owner, status: BackupStatus, now: flo
         found = IssueAdvice(
             status.trial.error, f"fix that, and run {verify.quoted}", () if status.problem else (verify,)
         )
-        summary = f"failed the trial restore of {label}"
+        summary = f"failed the read-back of {label}"
         yield issue(Condition.BACKUP_UNVERIFIED, owner, summary, found, since=status.trial.ended_at)
+    elif status.test is not None and status.test_error:
+        run, verify = remedies.run_backup(status), remedies.run_backup(status, BackupWork.TRIAL)
+        fix = (
+            f"fix that, and run {run.quoted} and {verify.quoted}; if the server cannot start without a network, set "
+            "`test: false` in `x-swarmpy.backup`"
+        )
+        found = IssueAdvice(status.test_error, fix, () if status.problem else (run, verify))
+        summary = f"failed the restore test of {label}"
+        yield issue(Condition.BACKUP_UNVERIFIED, owner, summary, found, since=status.test.tested_at)
 
 
 def _retry(view: StoreView, status: BackupStatus) -> tuple[str, tuple[Remedy, ...]]:

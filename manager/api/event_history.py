@@ -206,7 +206,7 @@ class EventHistory(events_pb2_grpc.EventHistoryServicer):
         before, after = change.before, change.after
         if change.table is UPGRADES and after is not None:
             return upgrade_events(before, after, self._time_of(change))
-        if change.table is VOLUME_TRANSFERS and after is not None:
+        if change.table is VOLUME_TRANSFERS and after is not None and not after.is_test:
             return transfer_events(before, after, self._time_of(change))
         if change.table is ALERTS and after is not None:
             return alert_events(before, after)

@@ -104,7 +104,7 @@ def _cancel(tx: Transaction, operation: Operation, now: float) -> None:
             node = find_node(tx, operation.object_id)
             spec = replace(node.spec, availability=Availability.ACTIVE)
             tx.update(NODES, with_spec(node, spec, revision=tx.revision, now_s=now))
-        case OperationKind.MOVE | OperationKind.IMPORT | OperationKind.RESTORE:
+        case OperationKind.MOVE | OperationKind.IMPORT | OperationKind.RESTORE | OperationKind.TEST:
             transfer = tx.get(VOLUME_TRANSFERS, operation.object_id)
             assert transfer is not None, "the operation is derived from it"
             transfer_requests.cancel(tx, transfer)

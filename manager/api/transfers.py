@@ -65,7 +65,8 @@ class TransfersServicer(transfers_pb2_grpc.TransfersServicer):
         for transfer in sorted(
             self._store.view().all(VOLUME_TRANSFERS), key=lambda transfer: (transfer.created_at, transfer.id)
         ):
-            fill(response.transfers.add(), transfer)
+            if not transfer.is_test:  # its made-up volumes would mean nothing to users
+                fill(response.transfers.add(), transfer)
         return response
 
     async def LocateVolume(self, request: pb.LocateVolumeRequest, context: Any) -> pb.LocateVolumeResponse:

@@ -89,6 +89,12 @@ class BackupCalls(Protocol):
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, task_id: str, command: Sequence[str]
     ) -> None: ...
 
+    async def check_server(self, node_id: str, task_id: str, command: Sequence[str], staged: Sequence[str]) -> None:
+        """Raise if a restore test's node is low on disk space, its server ignores `staged`, or `command` fails in it.
+
+        `command` and the restored volumes, `staged`, may be empty.
+        """
+
     async def restore_path(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, wanted: PathRestore, aside: str
     ) -> RestoredFiles:
@@ -211,6 +217,10 @@ class ResticCalls:
     ) -> None:
         async with self._connect(node_id) as node:
             await node.backups.load_dump(repository, point, task_id, command)
+
+    async def check_server(self, node_id: str, task_id: str, command: Sequence[str], staged: Sequence[str]) -> None:
+        async with self._connect(node_id) as node:
+            await node.backups.check_server(task_id, command, staged)
 
     async def restore_path(
         self, node_id: str, repository: RepositoryAccess, point: BackupPoint, wanted: PathRestore, aside: str

@@ -45,6 +45,7 @@ class BackupSubject:
         exclude: the patterns of the files to leave out.
         is_dumped: a dump is saved instead of the files.
         is_included: the policy names the source, so that it is saved whatever its size.
+        record: the service's mount of the source.
     """
 
     id: str
@@ -61,6 +62,7 @@ class BackupSubject:
     exclude: tuple[str, ...] = ()
     is_dumped: bool = False
     is_included: bool = False
+    record: MountRecord | None = None
 
     def on_node(self, status: BackupStatus) -> BackupSource:
         """Return what the node is to save. A directory that has a backup is saved however much it grows."""
@@ -215,6 +217,7 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
             exclude=data.exclude,
             is_dumped=is_dumped,
             is_included=any(names_mount(entry, spec, record) for entry in policy.include),
+            record=record,
         )
 
 

@@ -3,15 +3,20 @@
 A dump can only be loaded by a running database. If that were the service's own task, clients would see an empty and
 then a half-loaded database, and a failure would leave one. So a copy of the task, which has no network, loads the dump
 into the transfer's staging volume and is then stopped. From there on, a dump is restored like any other backup.
+
+A restore test uses such a copy too, also to start a server on restored files.
 """
 
 from __future__ import annotations
 
+import signal
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
+from swarmpy.manager.backups.coverage import coverage
 from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -23,6 +28,7 @@ from swarmpy.model.spec.service_spec import (
     STACK_LABEL,
     EndpointSpec,
     Healthcheck,
+    LogDriver,
     Mount,
     NetworkAttachment,
     Placement,
@@ -33,14 +39,21 @@ from swarmpy.model.states import EndpointMode, MountType, RestartCondition, Task
 from swarmpy.model.storage.backup import RestoredBackup
 from swarmpy.model.storage.backup_scope import dumped_mounts
 from swarmpy.model.storage.dump_commands import dump_commands
-from swarmpy.model.storage.mount_records import MountRecord, mounts_of
+from swarmpy.model.storage.engines import DATABASE_PATHS, is_scratch
+from swarmpy.model.storage.image_volumes import with_image_volumes
+from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
+from swarmpy.model.storage.restore_test import RESTORE_TEST_LABEL
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.helper_services import loader_name
-from swarmpy.model.workload.service import Service, version_id
+from swarmpy.model.workload.service import Service, ServiceVersion, version_id
 from swarmpy.model.workload.task import Task
+from swarmpy.reasons import Reason
 
 _ENDLESS_RETRIES: Final = 10**6
 """A database may fail its health check while it initializes or loads, which must not end the task."""
+_KILLED_FIRST: Final = 1000
+_SECRETS_DIRECTORY: Final = "/run/secrets"
+_EXITED: Final = (TaskState.COMPLETE, TaskState.FAILED)
 
 
 def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Service | None:
@@ -52,23 +65,30 @@ def service_to_load(view: StoreView, volume: str, backup: RestoredBackup) -> Ser
     return next((user for user in users if dump_commands(user.spec)), None)
 
 
-def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
-    """Return the spec of the task that loads a dump. It has no network, and can write only to the staging volume."""
-    (volume,), dumped = transfer.volumes, dumped_mounts(spec)
+def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str, str]) -> ServiceSpec:
+    """Return the spec of a copy of a service that has no network, and whose only lasting writes go to staging volumes.
+
+    Args:
+        staged: the name of the staging volume that replaces each of these mount sources.
+    """
 
     def isolated(record: MountRecord) -> Mount:
-        if record in dumped:
-            plain = Mount(type=MountType.VOLUME, target=record.mount.target) if record.path else record.mount
-            return replace(plain, source=transfer.staging_name(volume))
+        if record.source in staged:
+            subpath = {key: value for key, value in record.mount.options.items() if key == "subpath"}
+            return Mount(MountType.VOLUME, staged[record.source], record.mount.target, record.mount.read_only, subpath)
+        if record.is_written and is_scratch(record.target) and not record.target.startswith(_SECRETS_DIRECTORY):
+            return Mount(type=MountType.VOLUME, target=record.mount.target)  # the server's socket or logs
         return replace(record.mount, read_only=True) if record.source else record.mount
 
     container = spec.task.container
     container = replace(container, hostname=container.hostname or transfer.backups[0].point.hostname)
     check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
-    mounts = tuple(map(isolated, mounts_of(spec.task).all))
+    mounts = {record.target: isolated(record) for record in mounts_of(spec.task).all}  # the last of a target counts
+    # Uploaded files that are merged into a volume are part of its backups.
+    secrets = tuple(file for file in container.secrets if not (file.archive_part and file.target in mounts))
     task = replace(
         spec.task,
-        container=replace(container, mounts=mounts, healthcheck=check, readiness=None),
+        container=replace(container, mounts=tuple(mounts.values()), secrets=secrets, healthcheck=check, readiness=None),
         reservations=NO_RESOURCES,  # the service's own task may still hold the reserved resources
         restart=RestartPolicy(condition=RestartCondition.NONE),
         placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),
@@ -76,6 +96,34 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer) -> ServiceSpec:
     )
     name = loader_name(spec.name, transfer.id)
     return ServiceSpec(name=name, labels=spec.labels, task=task, endpoint=EndpointSpec(mode=EndpointMode.DNSRR))
+
+
+def restore_test_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str, str]) -> ServiceSpec:
+    """Return the `loader_spec` of a restore test, which also cannot read the real data or use the node's sockets."""
+    is_dump = transfer.backups[0].point.is_stream
+
+    def without_real_data(record: MountRecord) -> Mount:
+        is_data = record.is_written and (
+            record.origin is Origin.IMAGE or f"{record.target}/".startswith(DATABASE_PATHS)
+        )
+        if record.source in staged or not (is_data or "{{" in record.source):
+            return record.mount
+        # The backup lacks these files. The real restore of a dump could not write there either.
+        return Mount(type=MountType.VOLUME, target=record.mount.target, read_only=is_dump)
+
+    container = spec.task.container
+    records = (record for record in mounts_of(spec.task).all if not record.source.endswith(".sock"))
+    container = replace(
+        container,
+        mounts=tuple(map(without_real_data, records)),
+        # A health check may need the network. The real restore of a dump waits for it all the same.
+        healthcheck=container.healthcheck if is_dump else Healthcheck(test=("NONE",)),
+        oom_score_adj=_KILLED_FIRST,
+        stop_grace_period_s=0.0,
+        drain_timeout_s=0.0,
+    )
+    task = replace(spec.task, container=container, log_driver=LogDriver())
+    return loader_spec(replace(spec, task=task, labels=spec.labels | {RESTORE_TEST_LABEL: "true"}), transfer, staged)
 
 
 def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now: float) -> ServiceSpec:
@@ -97,23 +145,55 @@ def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now
         version = replace(version, pull_auth=staged.desired.auth)
     if dump_commands(original) is None:
         raise precondition(f"the restore command of service {service.name} was removed: set it again")
-    spec = loader_spec(original, transfer)
-    version = replace(version, id=version_id(loader_id, 1), service_id=loader_id, number=1, created_at=now)
-    tx.create(SERVICE_VERSIONS, replace(version, name=spec.name, task=spec.task, ports=()))
-    tx.create(SERVICES, Service(id=loader_id, spec=spec, created_at=now, updated_at=now, spec_revision=tx.revision))
+    staging = {record.source: transfer.staging_name(volume) for record in dumped_mounts(original)}
+    _create_service(tx, loader_id, loader_spec(original, transfer, staging), version, now)
     return original
 
 
-def loader_task(view: StoreView, loader_id: str) -> Task | None:
-    """Return the loader's task, or None if it has none yet. Raises if it can no longer load anything.
+def create_test_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now: float) -> ServiceSpec:
+    """Create the helper service of a restore test, and return the service spec that it was copied from."""
+    service, covered, staged = tx.get(SERVICES, transfer.backups[0].service_id), coverage(tx), {}
+    for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
+        subject = covered.get(backup.volume)
+        if subject is None or subject.record is None or subject.is_dumped != backup.point.is_stream:
+            raise precondition("the backup settings have changed")
+        staged[subject.record.source] = transfer.staging_name(volume)
+    if service is None:
+        raise precondition("the service was removed")
+    spec, version = service.spec, tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert version is not None, "a service has its current version"
+    if not transfer.backups[0].point.is_stream:
+        spec = with_image_volumes(spec, service.image_volumes, service.id)
+    _create_service(tx, loader_id, restore_test_spec(spec, transfer, staged), version, now)
+    return spec
 
-    A task that its node rejected because a program was missing does not count: it never ran, and is replaced.
-    """
-    if view.get(SERVICES, loader_id) is None:
-        raise precondition("the service that loads the dump was removed: restore again")
+
+def _create_service(tx: Transaction, loader_id: str, spec: ServiceSpec, version: ServiceVersion, now: float) -> None:
+    """Create a loader from a version of the original. It gets its own copy of the project's files, not their volume."""
+    version = replace(version, id=version_id(loader_id, 1), service_id=loader_id, number=1, created_at=now)
+    version = replace(version, name=spec.name, labels=spec.labels, task=spec.task, ports=(), sent_directories=())
+    tx.create(SERVICE_VERSIONS, version)
+    tx.create(SERVICES, Service(id=loader_id, spec=spec, created_at=now, updated_at=now, spec_revision=tx.revision))
+
+
+def first_task(view: StoreView, loader_id: str) -> Task | None:
+    """Return a loader's task. One that was rejected for a missing program does not count, since it is replaced."""
     stored = view.find(TASKS, "service_id", loader_id)
     tasks = (task for task in stored if not (task.state is TaskState.REJECTED and task.has_program_fault))
-    task = min(tasks, key=lambda task: task.created_at, default=None)
+    return min(tasks, key=lambda task: task.created_at, default=None)
+
+
+def was_killed(task: Task) -> bool:
+    """Return whether something other than its own program has stopped a task, or one of its processes."""
+    is_signalled = task.exit_code in (-signal.SIGKILL, 128 + signal.SIGKILL) or task.status_reason == Reason.SIGNALLED
+    return is_signalled or bool(task.oom_kills) or (task.state.is_stopped and task.state not in _EXITED)
+
+
+def loader_task(view: StoreView, loader_id: str) -> Task | None:
+    """Return the loader's task, or None if it has none yet. Raises if it can no longer load anything."""
+    if view.get(SERVICES, loader_id) is None:
+        raise precondition("the service that loads the dump was removed: restore again")
+    task = first_task(view, loader_id)
     if task is not None and (task.state.is_stopped or not task.is_wanted):
         cause = task.error or task.desired_reason or task.message
         if task.exit_code is None:

@@ -18,6 +18,7 @@ from swarmpy.manager.backups.histories import Boot, Histories
 from swarmpy.manager.backups.images import images_in_use
 from swarmpy.manager.backups.owners import OwnerChecks
 from swarmpy.manager.backups.reconnect import reconnecting
+from swarmpy.manager.backups.restore_test_starter import RestoreTestStarter
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.quotes import masked_message
@@ -43,7 +44,7 @@ _log: Final = structlog.get_logger()
 
 
 class BackupRunner:
-    """Keeps a status for everything that is backed up, and runs the backups and trial restores that are due.
+    """Keeps a status for everything that is backed up, and runs the backups and read-backs that are due.
 
     Args:
         is_silent: returns whether a node, given its id, has no live session with this leader.
@@ -55,10 +56,12 @@ class BackupRunner:
         store: Store,
         clock: Clock,
         calls: BackupCalls,
+        tests: RestoreTestStarter,
         is_silent: Callable[[str], bool] = lambda _: False,
         boot: Boot | None = None,
     ) -> None:
         self._store, self._clock, self._calls, self._is_silent = store, clock, calls, is_silent
+        self._tests = tests
         self._awaits_nodes, self._started_s = True, clock.monotonic()
         self._owners = OwnerChecks(store, clock, calls)
         self._histories, self._boot = Histories(store, clock, calls), boot or Boot(is_pending=False)
@@ -81,7 +84,8 @@ class BackupRunner:
         while True:
             watch.drain()
             self._job_ended.clear()
-            await self._reconcile(coverage(self._store.view()))
+            await self._reconcile(covered := coverage(self._store.view()))
+            await self._tests.reconcile(covered, {status_id for job in self._running.values() for status_id in job.ids})
             view = self._store.view()
             covered = coverage(view)
             for task, job in self._running.items():
@@ -204,7 +208,7 @@ class BackupRunner:
     async def _perform(self, job: plan.Job, statuses: list[BackupStatus], part: int) -> dict[str, SavedBackup]:
         """Run a job, and return the new backups by status id.
 
-        `part` is the part of the data that a trial restore reads.
+        `part` is the part of the data that a read-back reads.
         """
         policy, target = job.covered[0].policy_on_node, job.covered[0].target
         if job.obstacle or target is None or not statuses:

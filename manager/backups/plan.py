@@ -7,7 +7,7 @@ runs the job again. With `@hourly`, a volume's status develops like this:
     10:20   the policy is set           11:00         12:00
     11:00   the backup fails            11:05         12:00
     11:05   it fails again              11:15         12:00
-    11:15   it succeeds                 12:00         13:00        then a trial restore, and the swarm's state
+    11:15   it succeeds                 12:00         13:00        then a read-back, and the swarm's state
 """
 
 from __future__ import annotations
@@ -52,13 +52,13 @@ _is_too_far_ahead: Final = lru_cache(256)(is_too_far_ahead)
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One backup or one trial restore. A backup covers either all volumes of a replica or the swarm's state.
+    """One backup or one read-back. A backup covers either all volumes of a replica or the swarm's state.
 
     Attributes:
         task_id: the task that runs the dump command.
         obstacle: why the job cannot run now. If a user is waiting for the job, it starts anyway and fails with this
             message.
-        may_delete: whether expired backups are deleted. It is false while a restore or a trial restore reads them.
+        may_delete: whether expired backups are deleted. It is false while a restore or a read-back reads them.
     """
 
     work: BackupWork
@@ -138,7 +138,7 @@ def ended(
     """Return a status after a run. A failed run is retried with backoff, but not later than the next regular one.
 
     Args:
-        is_transient: the error, such as a lost node, says nothing about the data. A trial restore is then retried with
+        is_transient: the error, such as a lost node, says nothing about the data. A read-back is then retried with
             the same backoff as a backup.
     """
     failures = status.work(work).failures + 1 if error else 0
@@ -180,7 +180,7 @@ def canceled(status: BackupStatus, work: BackupWork, now: float) -> BackupStatus
 
 
 def next_trial_part(status: BackupStatus) -> int:
-    """Return which part of the data the next trial restore reads, or 0 for all of it. A failed part is read again."""
+    """Return which part of the data the next read-back reads, or 0 for all of it. A failed part is read again."""
     if status.trial.is_requested or not status.trial.ended_at:
         return 0
     return status.trial_part if status.trial.error else status.trial_part % TRIAL_PARTS + 1
@@ -188,7 +188,7 @@ def next_trial_part(status: BackupStatus) -> int:
 
 def with_backup(status: BackupStatus, saved: SavedBackup, duration_s: float) -> BackupStatus:
     """Return `status` with the result of a backup added. `status` must be the result of `ended`."""
-    if saved.is_first:  # the repository is new, so earlier trial restores say nothing about it
+    if saved.is_first:  # the repository is new, so earlier read-backs say nothing about it
         status = with_work(status, BackupWork.TRIAL, next_at=0.0, ended_at=0.0, error="", failures=0)
     overdue_at = status.backup.next_at + duration_s + OVERDUE_AFTER_S
     if saved.left_out:
@@ -246,7 +246,7 @@ def jobs_to_start(
     """Return the due jobs for which there is capacity: requested ones first, then those that have waited longest.
 
     A service has only one backup running at a time, so that the members of a quorum are never paused together. A backup
-    never waits for a trial restore. A trial restore waits for a backup of its volume, which may be deleting snapshots.
+    never waits for a read-back. A read-back waits for a backup of its volume, which may be deleting snapshots.
     """
     due = sorted(_due_jobs(view, covered, now), key=lambda job: _rank(view, job))
     jobs = list(running)
@@ -286,14 +286,15 @@ def _rank(view: StoreView, job: Job) -> tuple[bool, bool, float]:
 
 
 def run_together(view: StoreView, status_id: str, work: BackupWork) -> list[BackupStatus]:
-    """Return the statuses that one job updates. A backup covers all volumes of a replica; a trial restore, only one."""
+    """Return the statuses that one job updates. A backup covers all volumes of a replica; a read-back, only one."""
     covered, ids = coverage(view), [status_id]
     if work is BackupWork.BACKUP and status_id in covered:
-        ids = [subject.id for subject in covered.values() if _group_key(subject) == _group_key(covered[status_id])]
+        ids = [subject.id for subject in covered.values() if replica_key(subject) == replica_key(covered[status_id])]
     return list(filter(None, (view.get(BACKUPS, member_id) for member_id in ids)))
 
 
-def _group_key(covered: BackupSubject) -> object:
+def replica_key(covered: BackupSubject) -> object:
+    """Return a key that is the same for all volumes and directories that are saved together."""
     claim = covered.claim
     return covered.id if claim is None else (claim.service, claim.slot, claim.node_id)
 
@@ -302,7 +303,7 @@ def _due_jobs(view: StoreView, covered: Mapping[str, BackupSubject], now: float)
     groups: dict[object, list[BackupSubject]] = {}
     for subject in covered.values():
         if not subject.problem and view.get(BACKUPS, subject.id) is not None:
-            groups.setdefault(_group_key(subject), []).append(subject)
+            groups.setdefault(replica_key(subject), []).append(subject)
     operations = Operations(view)
     for group in groups.values():
         jobs = [_job(view, BackupWork.BACKUP, group)]

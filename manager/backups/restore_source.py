@@ -18,6 +18,7 @@ from swarmpy.manager.store.store import Store
 from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.users import is_away
+from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.backup import BackupPoint, RestoredBackup
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.model.storage.dump_commands import DumpCommands, dump_commands
@@ -129,7 +130,8 @@ class BackupSource:
         if await self._calls.is_empty(transfer.node_id, transfer.staging_name(volume)):
             raise precondition(
                 f"the restore command succeeded, but nothing was written to volume {volume}: mount it at exactly the "
-                "path where the image keeps its data"
+                "path where the image keeps its data",
+                Reason.BACKUP_UNUSABLE,
             )
 
     async def _wait_for_deploy(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> None:
@@ -142,10 +144,13 @@ class BackupSource:
 
     def _create_loader(self, transfer: VolumeTransfer, loader_id: str, tx: Transaction) -> tuple[DumpCommands, float]:
         """Create the helper service that loads a dump. Return its commands and the update monitor period."""
-        spec = loader.create_loader(tx, transfer, loader_id, self._clock.now())
+        spec = self._copy_service(transfer, loader_id, tx)
         commands = dump_commands(spec)
         assert commands is not None, "only a service with a restore command loads a dump"
         return commands, spec.update.monitor_s
+
+    def _copy_service(self, transfer: VolumeTransfer, loader_id: str, tx: Transaction) -> ServiceSpec:
+        return loader.create_loader(tx, transfer, loader_id, self._clock.now())
 
     async def _wait_until_healthy(self, transfer: VolumeTransfer, loader_id: str) -> str:
         deadline_s = self._clock.monotonic() + LOADER_START_TIMEOUT_S
@@ -153,7 +158,8 @@ class BackupSource:
             cause = task and (task.pending_reason or task.not_ready_reason or task.message)
             if self._clock.monotonic() >= deadline_s:
                 raise precondition(
-                    f"the task that loads the dump did not become healthy in time: {cause or 'it has not started'}"
+                    f"the task that loads the dump did not become healthy in time: {cause or 'it has not started'}",
+                    Reason.BACKUP_UNUSABLE if task and task.pid else Reason.NONE,
                 )
             if cause:
                 await self._report(transfer, f"waits for the task that loads the dump: {cause}")

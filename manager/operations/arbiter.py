@@ -135,17 +135,18 @@ CONFLICTS: Final[Mapping[tuple[OperationKind, OperationKind], Conflict]] = {
         # Backups continue while another operation only waits, which can take days.
         (_BACKUP + _TRIAL, _RESTARTS, Conflict(_same_node, up_to=Stage.COMMITTED)),
         (_BACKUP + _TRIAL, _MOVE, Conflict(_same_volume, up_to=Stage.COMMITTED)),
-        # Data that is being replaced is not worth saving. A trial restore also prunes the backups that a restore reads.
+        # Data that is being replaced is not worth saving. A read-back also prunes the backups that a restore reads.
         (_BACKUP, _IMPORT_OR_RESTORE, Conflict(_same_volume)),
         (_TRIAL, _IMPORT_OR_RESTORE, Conflict(_same_volume_or_source)),
+        (_TRIAL, (OperationKind.TEST,), Conflict(_same_volume_or_source)),
     )
     for kind in kinds
     for other in others
 }
 """For each pair of operation kinds, the rule for when the first waits for the second.
 
-A drain is not listed: it is the user's setting on a node, and takes effect at once. No operation waits for a trial
-restore."""
+A drain is not listed: it is the user's setting on a node, and takes effect at once. No operation waits for a
+read-back, and only a read-back waits for a restore test, which ends by itself when other work begins."""
 
 
 def rivals(kind: OperationKind, holds: Iterable[Hold]) -> list[Hold]:

@@ -195,6 +195,8 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     Restores and imports go ahead of queued operations (`Stage.REPAIR`). So does the move of a replica that is not
     serving.
     """
+    if transfer.is_test:
+        return _of_restore_test(view, transfer)
     volume, is_move = transfer.volumes[0], transfer.kind is TransferKind.MOVE
     owners = (claim.service for claim in claims_by(view, "volume", volume))
     service = next((service for name in sorted(owners) for service in view.find(SERVICES, "name", name)), None)
@@ -231,6 +233,25 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
     return Activity(hold, stops=stops, request=StopRequest(at=transfer.created_at))
 
 
+def _of_restore_test(view: StoreView, transfer: VolumeTransfer) -> Activity:
+    name, problem = transfer.backups[0].volume, transfer_cancel_problem(view, transfer)
+    status = view.get(BACKUPS, name) or BackupStatus(id=name, volume=name)
+    operation = Operation(
+        id=(operation_id := f"{OperationKind.TEST}/{name}"),
+        kind=OperationKind.TEST.value,
+        subject=status.label,
+        object_id=transfer.id,
+        node_id=transfer.node_id,
+        service=status.service,
+        stack=status.stack,
+        step="running" if transfer.step is TransferStep.COPYING else transfer.step.value,
+        since=transfer.created_at,
+        cancel=None if problem else remedies.cancel_restore_test(operation_id),
+        cancel_problem=problem,
+    )
+    return Activity(Hold(operation, Stage.BEGUN, sources=frozenset(backup.volume for backup in transfer.backups)))
+
+
 def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return why a transfer cannot be canceled; empty if it can."""
     if transfer.step is TransferStep.SWAPPING and transfer.is_in_place and not is_away(view, transfer.node_id):
@@ -239,7 +260,7 @@ def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
 
 
 def of_backup(view: StoreView, status: BackupStatus, work: BackupWork) -> Activity:
-    """Return the activity of a backup or trial restore that is running or due."""
+    """Return the activity of a backup or read-back that is running or due."""
     run, kind = status.work(work), OperationKind(work.value)
     source = status.source or status.volume
     claims = claims_by(view, "volume", source)

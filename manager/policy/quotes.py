@@ -18,6 +18,7 @@ from swarmpy.manager.store.view import StoreView, get_cluster
 from swarmpy.model.spec.payloads import archives, split_payload_id
 from swarmpy.model.spec.service_spec import ContainerSpec
 from swarmpy.model.states import TaskState
+from swarmpy.model.workload.helper_services import helped_name
 from swarmpy.model.workload.masking import HIDDEN, ValueMasker, find_passwords, is_plain_path
 from swarmpy.model.workload.task import LocalRestarts, Task, TaskStatus
 from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
@@ -128,6 +129,8 @@ def masked_message(view: StoreView, task_id: str, error: SwarmError) -> str:
     if task is None:
         return outcome + separator + HIDDEN
     service = view.get(SERVICES, task.service_id)
+    if service is not None:  # the commands that run in a loader are those of the service that it was copied from
+        service = next(iter(view.find(SERVICES, "name", helped_name(service.name))), None)
     if service is not None and (backup := service.spec.backup) is not None:
         lines = _command_lines(backup.dump_command, backup.restore_command)
         output = ValueMasker(password for line in lines for password in find_passwords(line)).mask(output)

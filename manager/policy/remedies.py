@@ -139,16 +139,20 @@ def cancel_deploy(operation_id: str) -> Remedy:
 
 
 def run_backup(status: BackupStatus, work: BackupWork = BackupWork.BACKUP) -> Remedy:
-    """Return the command that runs a backup or trial restore now.
+    """Return the command that runs a backup or read-back now.
 
     No command backs up only the swarm's state, so the command returned for a state backup covers all volumes too.
     """
     command = ("backup", "run" if work is BackupWork.BACKUP else "verify", *filter(None, [status.service]))
-    return Remedy(command, f"make a {work.label} now")
+    return Remedy(command, "make a backup now" if work is BackupWork.BACKUP else "verify the backups now")
 
 
 def cancel_backup(status: BackupStatus, work: BackupWork) -> Remedy:
     return Remedy(("operation", "cancel", f"{work}/{status.id}"), f"cancel the {work.label}")
+
+
+def cancel_restore_test(operation_id: str) -> Remedy:
+    return Remedy(("operation", "cancel", operation_id), "cancel the restore test")
 
 
 def accept_backups(volume: str) -> Remedy:

@@ -6,7 +6,7 @@
 Needs root, restic 0.18, and disk space for five copies. The data is incompressible, and the target is a directory. Both
 sides start without a repository, and our restore includes stopping and starting the task.
 
-`--trial` compares `backup verify` with `restic restore`, and a backup during a trial restore with one alone. It needs
+`--trial` compares `backup verify` with `restic restore`, and a backup during a read-back with one alone. It needs
 rclone, whose REST server is its target, behind a proxy that delays each request.
 """
 
@@ -161,11 +161,11 @@ async def remote_target(megabytes: int, small_files: int) -> AsyncIterator[Remot
 async def verify(client: Client) -> None:
     for status in await client.backups.wait(await client.backups.start("db", BackupWork.TRIAL), BackupWork.TRIAL):
         if status.trial.error:
-            raise RuntimeError(f"the trial restore failed: {status.trial.error}")
+            raise RuntimeError(f"the read-back failed: {status.trial.error}")
 
 
 async def time_until_running(client: Client, work: BackupWork) -> float:
-    """Return how long it takes until the volume's backup or trial restore has started."""
+    """Return how long it takes until the volume's backup or read-back has started."""
     started_s = time.monotonic()
     while True:
         if any(backup.volume and backup.work(work).running_since for backup in await client.backups.list()):
@@ -184,17 +184,17 @@ async def measure_trial(megabytes: int, small_files: int, delay_s: float) -> Non
 
         restore = ("restore", "--no-lock", "--tag=backup", f"--target={target.directory.with_name('out')}", "latest")
         await add_row("restic restore", target.restic(*restore))
-        await add_row("trial restore", verify(client))
+        await add_row("read-back", verify(client))
         await add_row("backup", back_up(client))
         await wait_for_trials(client)
         async with asyncio.TaskGroup() as group:
             group.create_task(verify(client))
             await time_until_running(client, BackupWork.TRIAL)
             delay = group.create_task(time_until_running(client, BackupWork.BACKUP))
-            await add_row("backup during a trial restore", back_up(client))
+            await add_row("backup during a read-back", back_up(client))
     print_table(["work", "s", "requests"], [(name, *row) for name, row in rows.items()])
     extra = {"megabytes": megabytes, "small_files": small_files, "delay_s": delay_s}
-    report("trial_restore", rows["trial restore"][0], rows["restic restore"][0], "s", target=TRIAL_TARGET, **extra)
+    report("trial_restore", rows["read-back"][0], rows["restic restore"][0], "s", target=TRIAL_TARGET, **extra)
     report("backup_start_during_trial", delay.result(), None, "s", **extra)
 
 
@@ -203,7 +203,7 @@ def main() -> int:
     parser.add_argument("--megabytes", type=int, default=5000)
     parser.add_argument("--small-files", type=int, default=0)
     parser.add_argument("--no-comparison", action="store_true", help="do not run restic by hand")
-    parser.add_argument("--trial", action="store_true", help="measure the trial restore instead")
+    parser.add_argument("--trial", action="store_true", help="measure the read-back instead")
     parser.add_argument("--delay-ms", type=float, default=40.0, help="the delay of each request, for --trial")
     options = parser.parse_args()
     if options.trial:

@@ -328,7 +328,7 @@ async def snapshot_restore(production: Production) -> None:
 
 
 async def backup(production: Production) -> None:
-    """Back up all volumes and the swarm's state, and make a trial restore of each."""
+    """Back up all volumes and the swarm's state, and verify each."""
     await production.cli("backup", "run")
     await production.cli("backup", "verify")
 

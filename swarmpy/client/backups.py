@@ -151,7 +151,10 @@ class Backups:
         await self._call(self._stub.DeleteBackups, request, _WORK_TIMEOUT_S)
 
     async def start(self, service: str = "", work: BackupWork = BackupWork.BACKUP) -> Sequence[BackupStatus]:
-        """Request a backup or a trial restore of a service's volumes, or by default of the swarm's state."""
+        """Request a backup or a read-back of a service's volumes, or by default of the swarm's state.
+
+        A database's read-back is followed by its restore test.
+        """
         request = pb.RunBackupsRequest(request_id=self._call.request_id(), ref=service, work=work)
         return [
             from_proto(backup, BackupStatus) for backup in (await self._call(self._stub.RunBackups, request)).backups
@@ -162,7 +165,8 @@ class Backups:
     ) -> Sequence[BackupStatus]:
         """Wait for the runs that `start` has requested, and return their statuses.
 
-        For each status, `status.work(work).error` tells whether the run failed.
+        For each status, `status.work(work).error` tells whether the run failed. The wait for a read-back includes
+        a database's restore test, whose outcome is in `status.test`.
 
         Raises:
             SwarmError: FAILED_PRECONDITION if a run was dropped because its settings have changed.
@@ -177,7 +181,7 @@ class Backups:
                     raise precondition(
                         f"{status_before.label}: {status.problem or 'its backup settings have changed: try again'}"
                     )
-            if all(statuses[before.id].work(work).served >= before.work(work).requested for before in started):
+            if all(_has_served(statuses[before.id], work, before.work(work).requested) for before in started):
                 return [statuses[before.id] for before in started]
             await self._call.clock.sleep(_POLL_INTERVAL_S)
 
@@ -297,6 +301,11 @@ class Backups:
         await self._call(self._restores.AdoptData, request, TARGET_TIMEOUT_S)
 
 
+def _has_served(status: BackupStatus, work: BackupWork, request: int) -> bool:
+    awaits_test = work is BackupWork.TRIAL and status.is_test_requested
+    return status.work(work).served >= request and not awaits_test
+
+
 class NodeBackups:
     """The backup calls to a single node. They are for the leader and `swarm restore`, and are not a stable API."""
 
@@ -357,6 +366,10 @@ class NodeBackups:
         request = pb.LoadDumpRequest(task_id=task_id, command=command)
         fill(request.repository, repository)
         fill(request.point, point)
+        await self._call(self._stub.LoadDump, request, _WORK_TIMEOUT_S)
+
+    async def check_server(self, task_id: str, command: Sequence[str], staged: Sequence[str]) -> None:
+        request = pb.LoadDumpRequest(task_id=task_id, command=command, staged=staged)
         await self._call(self._stub.LoadDump, request, _WORK_TIMEOUT_S)
 
     async def fetch_state(self, target: TargetAccess, at: float, backup: str = "") -> list[bytes]:

@@ -80,6 +80,7 @@ def _backup_document(policy: BackupPolicy) -> Document:
             "Keep": to_nanoseconds(policy.keep_s),
             "Mode": policy.mode.value,
             "MaxPause": to_nanoseconds(policy.max_pause_s),
+            **({} if policy.is_tested else {"Test": False}),
         },
         Target=policy.target,
         Dump=list(policy.dump_command),

@@ -44,6 +44,9 @@ DATA_RULES: Final = 14  # COMPAT(0.11.0)
 EXPECTED_PORTS: Final = 14  # COMPAT(0.11.0)
 """The feature level from which a task must listen on undeclared ports too before it is ready."""
 
+RESTORE_TESTS: Final = 14  # COMPAT(0.11.0)
+"""The feature level from which the backups of databases get restore tests."""
+
 LEVEL_ENV_VAR: Final = "SWARMPY_FEATURE_LEVEL"
 """Environment variable that makes a node act like the last release, for testing upgrades."""
 

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, invalid
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy, format_keep
+from swarmpy.parsing.choices import parse_bool
 from swarmpy.util import units
 
 PolicyFields = dict[str, Any]
@@ -47,6 +48,7 @@ SETTINGS: Final[Mapping[str, Callable[[str], PolicyFields]]] = {
     "mode": lambda text: {"mode": parse_mode(text)},
     "target": lambda text: {"target": text},
     "max_pause": lambda text: {"max_pause_s": units.parse_duration_s(text)},
+    "test": lambda text: {"is_tested": parse_bool(text)},
 }
 """The parser of each setting other than the two commands, by its stack file key."""
 COMMANDS: Final = {"dump": "dump_command", "restore": "restore_command"}
@@ -83,5 +85,6 @@ def format_settings(policy: BackupPolicy) -> dict[str, str]:
         "max_pause": units.format_duration(policy.max_pause_s) if policy.mode is BackupMode.PAUSE else "",
         "exclude": shlex.join(policy.exclude),
         "include": shlex.join(policy.include),
+        "test": "" if policy.is_tested else "false",
     }
     return {name: text for name, text in settings.items() if text}

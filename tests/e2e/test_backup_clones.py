@@ -42,7 +42,7 @@ async def test_a_clone_is_noticed_and_the_original_is_chosen(tmp_path):
         original, clone = cluster.manager, cluster.new_node()
         await original.cli("backup", "target", "add", "--recovery-key-file=-", "main", url, stdin=key)
         await original.cli("backup", "run")
-        await original.cli("backup", "verify")  # or the clone would begin with the first trial restore, and its prune
+        await original.cli("backup", "verify")  # or the clone would begin with the first read-back, and its prune
         await original.close()
         original.terminate()
         await asyncio.to_thread(original.wait_stopped)

@@ -1,4 +1,4 @@
-"""Trial restores beside backups, and broken connections to a target, on the simulated cluster."""
+"""Read-backs beside backups, and broken connections to a target, on the simulated cluster."""
 
 from __future__ import annotations
 

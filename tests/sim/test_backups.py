@@ -440,7 +440,9 @@ async def test_a_new_leader_starts_no_scheduled_backup_before_the_nodes_could_re
     await cluster.stop_leader()
     (status,) = cluster.store.view().all(BACKUPS)
     await put(cluster.store, BACKUPS, with_work(status, BackupWork.BACKUP, next_at=cluster.clock.now()))
-    cluster.start_client(BackupRunner(cluster.store, cluster.clock, world.target, silent.__contains__).run())
+    cluster.start_client(
+        BackupRunner(cluster.store, cluster.clock, world.target, cluster.restore_tests, silent.__contains__).run()
+    )
     await cluster.wait(MAX_NODE_WAIT_S / 4)
     assert len(world.target.points[""]) == 1
 

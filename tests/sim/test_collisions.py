@@ -38,7 +38,8 @@ class CollisionWorld(BackupWorld):
 
     async def all_ended(self) -> None:
         await self.until(lambda: not self.operations(), always=self.has_one_writer)
-        assert not [one.error for one in self.cluster.store.view().all(VOLUME_TRANSFERS) if one.error]
+        transfers = self.cluster.store.view().all(VOLUME_TRANSFERS)
+        assert not [one.error for one in transfers if one.error and not one.is_test]
 
     async def start(self, kind: str, *nodes: str) -> None:
         """Start an operation that restarts at least these nodes."""

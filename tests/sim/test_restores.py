@@ -79,7 +79,7 @@ async def test_removing_a_service_removes_its_loader(world):
 @scenario
 async def test_no_backup_expires_while_its_volume_is_restored_under_a_new_name(world, is_running):
     await world.back_up(DUMP)
-    await world.cluster.wait(5)
+    await world.until(lambda: world.status().test.passed_at)
     back_up = partial(world.cluster.call_backups, ADMIN, "RunBackups", ref=DATABASE, work="backup")
     if is_running:
         world.target.hanging.add(DATA)

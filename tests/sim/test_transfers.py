@@ -40,7 +40,8 @@ class World(Shop):
 
     @property
     def transfer(self) -> VolumeTransfer:
-        return max(self.cluster.store.view().all(VOLUME_TRANSFERS), key=lambda one: one.created_at)
+        transfers = (one for one in self.cluster.store.view().all(VOLUME_TRANSFERS) if not one.is_test)
+        return max(transfers, key=lambda one: one.created_at)
 
     async def move(self, name=DATA, **fields) -> None:
         await self.cluster.call_transfers(ADMIN, "MoveVolume", name=name, **{"to_node": self.other, **fields})

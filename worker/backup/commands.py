@@ -19,6 +19,14 @@ from swarmpy.worker.standalone.sessions import StdinChunk
 MAX_DUMP_STALL_S = 3600.0
 """How long a dump may make no progress. The limit is long, since some commands write a file first and then print it."""
 _MAX_ERROR_BYTES = 300
+_HEADER_BYTES = 200
+_TRAILERS = {
+    b"-- PostgreSQL database cluster dump\n": b"-- PostgreSQL database cluster dump complete",
+    b"-- PostgreSQL database dump\n": b"-- PostgreSQL database dump complete",
+    b"-- MySQL dump ": b"-- Dump completed",
+    b"-- MariaDB dump ": b"-- Dump completed",
+}
+"""The comment with which a dump program ends its output, by the comment with which it starts."""
 
 
 async def run_dump(api: ContainerApi, task_id: str, command: tuple[str, ...], write: Write) -> None:
@@ -49,13 +57,21 @@ async def run_dump(api: ContainerApi, task_id: str, command: tuple[str, ...], wr
 
 async def run_restore(
     api: ContainerApi, task_id: str, command: tuple[str, ...], dump: asyncio.StreamReader, size_bytes: int
-) -> None:
-    """Feed a dump to a restore command. Raises unless the command takes all of it and succeeds."""
-    remaining_bytes = size_bytes
+) -> bool:
+    """Feed a dump to a restore command. Raises unless the command takes all of it and succeeds.
+
+    Return whether the dump is known to be cut short. psql loads such a dump without an error if it ends among rows.
+    """
+    remaining_bytes, recent = size_bytes, b""
+    awaited: bytes | None = None
 
     async def chunks() -> AsyncIterator[StdinChunk]:
-        nonlocal remaining_bytes
+        nonlocal remaining_bytes, recent, awaited
         while chunk := await dump.read(CHUNK_BYTES):
+            recent = recent[-_HEADER_BYTES:] + chunk
+            if size_bytes - remaining_bytes < _HEADER_BYTES:
+                awaited = next((last for first, last in _TRAILERS.items() if first in recent[:_HEADER_BYTES]), None)
+            awaited = None if awaited is None or awaited in recent else awaited
             remaining_bytes -= len(chunk)
             yield StdinChunk(chunk)
         if remaining_bytes <= 0:  # otherwise restic has failed, and the command must not take the dump as complete
@@ -64,6 +80,12 @@ async def run_restore(
     await _run(api, "restore", ExecParams(task_id, command, stdin=True, hang_up=True), chunks(), _ignore)
     if remaining_bytes > 0:
         raise precondition("the restore command ended before it had read the dump: make it read standard input")
+    return awaited is not None
+
+
+async def run_check(api: ContainerApi, task_id: str, command: tuple[str, ...]) -> None:
+    """Run a command that checks the server of a restore test. Raises if it fails."""
+    await _run(api, "check", ExecParams(task_id, command, hang_up=True), _no_input(), _ignore)
 
 
 async def _run(

@@ -10,6 +10,7 @@ from typing import Final, NoReturn
 from swarmpy.backup.restic.repository import Repository
 from swarmpy.errors import precondition
 from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.restore_test import MIN_FREE_DISK_BYTES
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
 from swarmpy.util.trees import disk_usage_bytes
@@ -32,7 +33,7 @@ async def restore_files(repository: Repository, point: BackupPoint, data: Path, 
     try:
         await run_disk_write(scratch.mkdir, mode=0o700)
         await race(
-            raise_when_full(scratch, point, clock),
+            watch_space(repository, scratch, point, clock),
             repository.restore_directory(point, confined_to(scratch, writable=True)),
         )
         await run_disk_write((scratch / data.name).rename, data)  # fails for anything but a directory
@@ -63,6 +64,19 @@ async def restore_directory(
 
 def _is_inside(path: str, directory: str) -> bool:
     return Path(path).resolve().is_relative_to(Path(directory).resolve())
+
+
+async def watch_space(repository: Repository, directory: Path, point: BackupPoint, clock: Clock) -> NoReturn:
+    """Raise once a restore must stop for lack of disk space. A restore test stops much earlier."""
+    while repository.access.is_for_test:
+        await check_space_for_test(directory)
+        await clock.sleep(_SPACE_CHECK_INTERVAL_S)
+    await raise_when_full(directory, point, clock)
+
+
+async def check_space_for_test(directory: Path) -> None:
+    if (await asyncio.to_thread(shutil.disk_usage, directory)).free < MIN_FREE_DISK_BYTES:
+        raise precondition(f"its node's free disk space fell below {human_bytes(MIN_FREE_DISK_BYTES)}")
 
 
 async def raise_when_full(directory: Path, point: BackupPoint, clock: Clock, path: str = "") -> NoReturn:

@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import AsyncExitStack, asynccontextmanager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 from weakref import WeakValueDictionary
 
 from swarmpy.api.v1 import backups_pb2 as pb
@@ -24,6 +24,7 @@ from swarmpy.model.storage.backup_files import PathRestore
 from swarmpy.model.storage.backup_history import without_other_swarms
 from swarmpy.model.storage.backup_order import divergence_error, rival_backups, select_point
 from swarmpy.model.storage.backup_target import RepositoryAccess
+from swarmpy.reasons import Reason
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
@@ -36,6 +37,8 @@ if TYPE_CHECKING:
     from swarmpy.worker.volume.api import VolumeApi
 
 # ruff: noqa: N802  # the methods have the names that the proto gives them
+
+_T = TypeVar("_T")
 
 
 class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
@@ -78,6 +81,7 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
     async def RestoreFiles(self, request: pb.RestoreFilesRequest, context: Any) -> pb.RestoredFiles:
         from swarmpy.worker.backup.restore import restore_directory, restore_files
+        from swarmpy.worker.backup.restored_database import record_databases
         from swarmpy.worker.backup.sources import data_directory
 
         if request.HasField("path_restore"):
@@ -92,6 +96,8 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
             await repository.points()  # fails soon if this node cannot reach the target
             data = await data_directory(volumes, request.destination)
             await restore_files(repository, from_proto(request.point, BackupPoint), data, self._clock)
+        if request.repository.is_for_test:
+            await _inspect_files(record_databases, data)
         await volumes.date_restored(request.destination, request.repository.volume, request.point.created_at)
         return pb.RestoredFiles()
 
@@ -109,17 +115,36 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
     async def LoadDump(self, request: pb.LoadDumpRequest, context: Any) -> pb.NodeBackupsResponse:
         from swarmpy.worker.backup.commands import run_restore
-        from swarmpy.worker.backup.restore import raise_when_full
+        from swarmpy.worker.backup.restore import watch_space
 
+        if not request.HasField("point"):
+            await self._check_server(request)
+            return pb.NodeBackupsResponse()
         (api, _), point = await self._apis(), from_proto(request.point, BackupPoint)
         async with self._open(request.repository) as repository:
             await repository.points()
             async with repository.read_stream(point) as dump:
-                await race(
-                    raise_when_full(self._node_env.state_dir, point, self._clock),
+                is_cut_short = await race(
+                    watch_space(repository, self._node_env.state_dir, point, self._clock),
                     run_restore(api, request.task_id, tuple(request.command), dump, point.size_bytes),
                 )
+        if is_cut_short and request.repository.is_for_test:  # a real restore saves what there is
+            raise precondition("the dump is cut short: make the dump command fail on errors", Reason.BACKUP_UNUSABLE)
         return pb.NodeBackupsResponse()
+
+    async def _check_server(self, request: pb.LoadDumpRequest) -> None:
+        from swarmpy.worker.backup.commands import run_check
+        from swarmpy.worker.backup.restore import check_space_for_test
+        from swarmpy.worker.backup.restored_database import find_problem
+        from swarmpy.worker.backup.sources import data_directory
+
+        api, volumes = await self._apis()
+        await check_space_for_test(self._node_env.state_dir)
+        staged = [await data_directory(volumes, name) for name in request.staged]
+        if staged and (problem := await _inspect_files(find_problem, staged)):
+            raise precondition(problem, Reason.BACKUP_UNUSABLE)
+        if request.command:
+            await run_check(api, request.task_id, tuple(request.command))
 
     async def FetchState(self, request: pb.FetchStateRequest, context: Any) -> None:  # type: ignore[override]  # a coroutine that writes its responses
         from swarmpy.backup.restic.process import CHUNK_BYTES
@@ -141,12 +166,15 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
     async def _open(
         self, message: pb.RepositoryAccess, run_id: str = "", clock_error_s: float = 0.0
     ) -> AsyncIterator[Repository]:
-        """Open a backup repository under a lock, because a call from a former leader may still be using it."""
+        """Open a backup repository under a lock, because a call from a former leader may still be using it.
+
+        A restore test takes no lock, so that no backup or restore waits for it. The leader deletes nothing meanwhile.
+        """
         from swarmpy.backup.restic.repository import open_repository
 
         access, env = from_proto(message, RepositoryAccess), self._node_env
         async with (
-            self._lock(access).hold(),
+            nullcontext() if access.is_for_test else self._lock(access).hold(),
             open_repository(access, env.state_dir, env.hostname, run_id, clock_error_s) as repository,
         ):
             yield repository
@@ -163,3 +191,10 @@ class NodeBackupsServicer(backups_pb2_grpc.NodeBackupsServicer):
 
         await self._containers.pauses_recovered.wait()
         return self._containers, VolumeApi(self._containers.containers.volume_catalog)
+
+
+async def _inspect_files(inspect: Callable[..., _T], argument: object) -> _T:
+    try:
+        return await asyncio.to_thread(inspect, argument)
+    except OSError as error:
+        raise precondition(f"cannot inspect the restored files: {error}") from error

@@ -16,6 +16,7 @@ import structlog
 from swarmpy.linux.syscalls import lock_memory
 from swarmpy.model.cluster.activities import Activity
 from swarmpy.model.storage.mount_records import mounts_of
+from swarmpy.model.storage.restore_test import RESTORE_TEST_LABEL
 from swarmpy.reasons import Reason
 from swarmpy.util.aio.cancellation import run_to_completion
 from swarmpy.util.clock import Clock, until_tick_s
@@ -128,6 +129,7 @@ class ReserveGuard:
                 reserved=self._meter.reserved_by(task.reservations),
                 has_data=bool(mounts_of(task).written),
                 oom_score_adj=adjustment if self._meter.reason is Reason.OUT_OF_MEMORY else 0,
+                is_expendable=RESTORE_TEST_LABEL in assignment.version.labels,
             )
 
     async def _apply_limits(self) -> None:

@@ -36,7 +36,10 @@ class ResourceReading:
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """A task that could be evicted. `growth` has an entry for each time window in which its usage has grown."""
+    """A task that could be evicted. `growth` has an entry for each time window in which its usage has grown.
+
+    A task that `is_expendable`, such as that of a restore test, is evicted first, whichever task has grown.
+    """
 
     task_id: str
     used: int
@@ -44,6 +47,7 @@ class Candidate:
     reserved: int = 0
     has_data: bool = False
     oom_score_adj: int = 0
+    is_expendable: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,6 +116,8 @@ class Reserve:
         blamed for it.
         """
         eligible = [task for task in candidates if task.used >= self._noise and task.oom_score_adj > NEVER_KILLED]
+        if expendable := next((task for task in eligible if task.is_expendable), None):
+            return expendable
         over_reservation = [task for task in eligible if task.used > task.reserved]
         victim = self._rank_first([self._score(task, reading.total) for task in over_reservation or eligible])
         if victim is None or reading.available < self._amount // 2:

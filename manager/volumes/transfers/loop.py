@@ -127,6 +127,9 @@ class TransferRunner:
                 # Retry if the transfer now waits for another operation, which may have restarted a node.
                 if not plan.turn_wait(self._store.view(), transfer):
                     raise
+        if transfer.is_test:
+            await self._write(transfer, partial(_enter, TransferStep.CLEANING))
+            return
         if transfer.deploy_id and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
             return
         while True:
@@ -240,6 +243,8 @@ class TransferRunner:
         try:
             await self._nodes.remove(node_id, volume)
         except SwarmError as error:
+            if error.code is Code.FAILED_PRECONDITION:  # the container that used it is still being removed
+                raise SwarmError(Code.UNAVAILABLE, error.message) from error
             if error.code is not Code.NOT_FOUND:
                 raise
 

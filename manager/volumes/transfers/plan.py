@@ -183,7 +183,7 @@ def awaited_data(view: StoreView, transfer: VolumeTransfer) -> Iterator[str]:
 
 def end(message: str, tx: Transaction, transfer: VolumeTransfer) -> VolumeTransfer:
     """End the `cleaning` step and the transfer. Delete the oldest ended transfer if too many are stored."""
-    ended = [transfer for transfer in tx.all(VOLUME_TRANSFERS) if transfer.has_ended]
+    ended = [transfer for transfer in tx.all(VOLUME_TRANSFERS) if transfer.has_ended and not transfer.is_test]
     if len(ended) >= MAX_ENDED:
         tx.delete(VOLUME_TRANSFERS, min(ended, key=lambda transfer: transfer.updated_at).id)
     return replace(transfer, step=TransferStep.ENDED, message=sanitize_text(message))

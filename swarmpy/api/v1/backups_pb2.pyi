@@ -89,11 +89,14 @@ class RepositoryAccess(_message.Message):
     VOLUME_FIELD_NUMBER: _builtins.int
     PASSWORD_FIELD_NUMBER: _builtins.int
     STAMP_FIELD_NUMBER: _builtins.int
+    IS_FOR_TEST_FIELD_NUMBER: _builtins.int
     url: _builtins.str
     """of the target"""
     volume: _builtins.str
     """empty: the swarm's state"""
     password: _builtins.str
+    is_for_test: _builtins.bool
+    """the call is part of a restore test"""
     @_builtins.property
     def credentials(self) -> Global___TargetCredentials: ...
     @_builtins.property
@@ -108,10 +111,11 @@ class RepositoryAccess(_message.Message):
         volume: _builtins.str = ...,
         password: _builtins.str = ...,
         stamp: Global___BackupStamp | None = ...,
+        is_for_test: _builtins.bool = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "stamp", b"stamp"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "password", b"password", "stamp", b"stamp", "url", b"url", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["credentials", b"credentials", "is_for_test", b"is_for_test", "password", b"password", "stamp", b"stamp", "url", b"url", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -447,6 +451,7 @@ class BackupStatus(_message.Message):
     IS_COPY_FIELD_NUMBER: _builtins.int
     PAUSE_S_FIELD_NUMBER: _builtins.int
     LEFT_OUT_FIELD_NUMBER: _builtins.int
+    TEST_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     volume: _builtins.str
     """empty: the swarm's state"""
@@ -482,6 +487,8 @@ class BackupStatus(_message.Message):
     def stamp(self) -> Global___BackupStamp: ...
     @_builtins.property
     def guard(self) -> Global___BackupGuard: ...
+    @_builtins.property
+    def test(self) -> Global___RestoreTest: ...
     def __init__(
         self,
         *,
@@ -510,14 +517,64 @@ class BackupStatus(_message.Message):
         is_copy: _builtins.bool = ...,
         pause_s: _builtins.float = ...,
         left_out: _builtins.str = ...,
+        test: Global___RestoreTest | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "stamp", b"stamp", "trial", b"trial"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "latest", b"latest", "stamp", b"stamp", "test", b"test", "trial", b"trial"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "has_diverged", b"has_diverged", "id", b"id", "image_error", b"image_error", "is_copy", b"is_copy", "labels", b"labels", "latest", b"latest", "left_out", b"left_out", "node", b"node", "overdue_at", b"overdue_at", "pause_s", b"pause_s", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "source", b"source", "stack", b"stack", "stamp", b"stamp", "target", b"target", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "guard", b"guard", "has_diverged", b"has_diverged", "id", b"id", "image_error", b"image_error", "is_copy", b"is_copy", "labels", b"labels", "latest", b"latest", "left_out", b"left_out", "node", b"node", "overdue_at", b"overdue_at", "pause_s", b"pause_s", "problem", b"problem", "retention_error", b"retention_error", "schedule", b"schedule", "service", b"service", "source", b"source", "stack", b"stack", "stamp", b"stamp", "target", b"target", "test", b"test", "trial", b"trial", "trial_part", b"trial_part", "updated_at", b"updated_at", "version", b"version", "volume", b"volume"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
 Global___BackupStatus: _TypeAlias = BackupStatus  # noqa: Y015
+
+@_typing.final
+class RestoreTest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    SERVED_FIELD_NUMBER: _builtins.int
+    SETUP_FIELD_NUMBER: _builtins.int
+    CHANGED_AT_FIELD_NUMBER: _builtins.int
+    TESTED_AT_FIELD_NUMBER: _builtins.int
+    BACKUP_AT_FIELD_NUMBER: _builtins.int
+    PASSED_AT_FIELD_NUMBER: _builtins.int
+    ERROR_FIELD_NUMBER: _builtins.int
+    OBSTACLE_FIELD_NUMBER: _builtins.int
+    INTERRUPTIONS_FIELD_NUMBER: _builtins.int
+    RETRY_AT_FIELD_NUMBER: _builtins.int
+    TRANSFER_ID_FIELD_NUMBER: _builtins.int
+    served: _builtins.int
+    setup: _builtins.str
+    changed_at: _builtins.float
+    tested_at: _builtins.float
+    backup_at: _builtins.float
+    passed_at: _builtins.float
+    error: _builtins.str
+    obstacle: _builtins.str
+    interruptions: _builtins.int
+    retry_at: _builtins.float
+    transfer_id: _builtins.str
+    def __init__(
+        self,
+        *,
+        served: _builtins.int = ...,
+        setup: _builtins.str = ...,
+        changed_at: _builtins.float = ...,
+        tested_at: _builtins.float = ...,
+        backup_at: _builtins.float = ...,
+        passed_at: _builtins.float = ...,
+        error: _builtins.str = ...,
+        obstacle: _builtins.str = ...,
+        interruptions: _builtins.int = ...,
+        retry_at: _builtins.float = ...,
+        transfer_id: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup_at", b"backup_at", "changed_at", b"changed_at", "error", b"error", "interruptions", b"interruptions", "obstacle", b"obstacle", "passed_at", b"passed_at", "retry_at", b"retry_at", "served", b"served", "setup", b"setup", "tested_at", b"tested_at", "transfer_id", b"transfer_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___RestoreTest: _TypeAlias = RestoreTest  # noqa: Y015
 
 @_typing.final
 class BackupGuard(_message.Message):
@@ -1253,13 +1310,20 @@ class LoadDumpRequest(_message.Message):
     POINT_FIELD_NUMBER: _builtins.int
     TASK_ID_FIELD_NUMBER: _builtins.int
     COMMAND_FIELD_NUMBER: _builtins.int
+    STAGED_FIELD_NUMBER: _builtins.int
     task_id: _builtins.str
     @_builtins.property
     def repository(self) -> Global___RepositoryAccess: ...
     @_builtins.property
-    def point(self) -> Global___BackupPoint: ...
+    def point(self) -> Global___BackupPoint:
+        """unset: load nothing, and check the server of a restore test with `staged` and `command`"""
+
     @_builtins.property
     def command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def staged(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the restored volumes, whose database the server must have opened"""
+
     def __init__(
         self,
         *,
@@ -1267,10 +1331,11 @@ class LoadDumpRequest(_message.Message):
         point: Global___BackupPoint | None = ...,
         task_id: _builtins.str = ...,
         command: _abc.Iterable[_builtins.str] | None = ...,
+        staged: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["point", b"point", "repository", b"repository"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "point", b"point", "repository", b"repository", "task_id", b"task_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["command", b"command", "point", b"point", "repository", b"repository", "staged", b"staged", "task_id", b"task_id"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

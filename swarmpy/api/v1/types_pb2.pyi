@@ -2248,6 +2248,7 @@ class BackupPolicy(_message.Message):
     MAX_PAUSE_S_FIELD_NUMBER: _builtins.int
     EXCLUDE_FIELD_NUMBER: _builtins.int
     INCLUDE_FIELD_NUMBER: _builtins.int
+    IS_TESTED_FIELD_NUMBER: _builtins.int
     schedule: _builtins.str
     keep_s: _builtins.float
     """0: forever"""
@@ -2255,6 +2256,7 @@ class BackupPolicy(_message.Message):
     """empty: pause"""
     target: _builtins.str
     max_pause_s: _builtins.float
+    is_tested: _builtins.bool
     @_builtins.property
     def dump_command(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -2275,17 +2277,22 @@ class BackupPolicy(_message.Message):
         max_pause_s: _builtins.float | None = ...,
         exclude: _abc.Iterable[_builtins.str] | None = ...,
         include: _abc.Iterable[_builtins.str] | None = ...,
+        is_tested: _builtins.bool | None = ...,
     ) -> None: ...
-    _HasFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "schedule", b"schedule"]  # noqa: Y015
+    _HasFieldArgType: _TypeAlias = _typing.Literal["_is_tested", b"_is_tested", "_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "is_tested", b"is_tested", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "schedule", b"schedule"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "dump_command", b"dump_command", "exclude", b"exclude", "include", b"include", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "mode", b"mode", "restore_command", b"restore_command", "schedule", b"schedule", "target", b"target"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_is_tested", b"_is_tested", "_keep_s", b"_keep_s", "_max_pause_s", b"_max_pause_s", "_schedule", b"_schedule", "dump_command", b"dump_command", "exclude", b"exclude", "include", b"include", "is_tested", b"is_tested", "keep_s", b"keep_s", "max_pause_s", b"max_pause_s", "mode", b"mode", "restore_command", b"restore_command", "schedule", b"schedule", "target", b"target"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    _WhichOneofReturnType__is_tested: _TypeAlias = _typing.Literal["is_tested"]  # noqa: Y015
+    _WhichOneofArgType__is_tested: _TypeAlias = _typing.Literal["_is_tested", b"_is_tested"]  # noqa: Y015
     _WhichOneofReturnType__keep_s: _TypeAlias = _typing.Literal["keep_s"]  # noqa: Y015
     _WhichOneofArgType__keep_s: _TypeAlias = _typing.Literal["_keep_s", b"_keep_s"]  # noqa: Y015
     _WhichOneofReturnType__max_pause_s: _TypeAlias = _typing.Literal["max_pause_s"]  # noqa: Y015
     _WhichOneofArgType__max_pause_s: _TypeAlias = _typing.Literal["_max_pause_s", b"_max_pause_s"]  # noqa: Y015
     _WhichOneofReturnType__schedule: _TypeAlias = _typing.Literal["schedule"]  # noqa: Y015
     _WhichOneofArgType__schedule: _TypeAlias = _typing.Literal["_schedule", b"_schedule"]  # noqa: Y015
+    @_typing.overload
+    def WhichOneof(self, oneof_group: _WhichOneofArgType__is_tested) -> _WhichOneofReturnType__is_tested | None: ...
     @_typing.overload
     def WhichOneof(self, oneof_group: _WhichOneofArgType__keep_s) -> _WhichOneofReturnType__keep_s | None: ...
     @_typing.overload

@@ -1,4 +1,4 @@
-"""`swarmpy backup`: lists backups, and starts backups and trial restores by hand."""
+"""`swarmpy backup`: lists backups, and makes and verifies them by hand."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from swarmpy.docker_json.timestamps import format_ago, format_timestamp
 from swarmpy.errors import Code, SwarmError, not_found, precondition
 from swarmpy.model.reports.operation import Operation
 from swarmpy.model.storage.backup import BackupPoint, BackupState, BackupStatus, BackupWork
+from swarmpy.model.storage.restore_test import RestoreTest
 from swarmpy.util import units
 
 if TYPE_CHECKING:
@@ -38,6 +39,7 @@ STATUS_COLUMNS: Final = {
     "SIZE": "Size",
     "PAUSE": "Pause",
     "READ BACK": "Verified",
+    "RESTORE TEST": "Tested",
     "STATUS": "Status",
 }
 POINT_COLUMNS: Final = {"ID": "ID", "TIME": "Time", "AGE": "Age", "SIZE": "Size", "TYPE": "Type", "NODE": "Node"}
@@ -91,6 +93,8 @@ def ls(session: Session, format_: str, quiet: bool, of_swarm: bool, target_name:
     for status in statuses:
         if status.error:
             session.warn(f"{status.label}: {status.error}")
+        if status.test and status.test.obstacle:
+            session.warn(f"Note: the restore test of {status.label} could not run: {status.test.obstacle}")
 
 
 @backup.command()
@@ -113,9 +117,9 @@ def run(session: Session, everything: bool, detach: bool, services: Sequence[str
 @click.argument("services", metavar="[SERVICE...]", nargs=-1)
 @click.pass_obj
 def verify(session: Session, everything: bool, detach: bool, services: Sequence[str]) -> int:
-    """Download and check all backups of services. Without arguments, do that for everything.
+    """Read back all backups of services, and start each database on a copy of its latest backup.
 
-    The name of a volume stands for its service.
+    Without arguments, do that for everything. The name of a volume stands for its service.
     """
     _check_selection(services, everything=everything)
     return session.run(lambda client: _run_all(session, client, services, BackupWork.TRIAL, detach=detach))
@@ -237,8 +241,10 @@ def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
     verb, size = "Backed up" if work is BackupWork.BACKUP else "Verified", units.human_bytes(status.latest.size_bytes)
     checked = "" if work is BackupWork.BACKUP else " is readable"
     session.echo(f"{verb} {status.label}: backup {status.latest.short_id} in {status.target} ({size}){checked}")
-    if checked and status.volume and status.latest.is_stream:
+    if checked and status.test is None and status.volume and status.latest.is_stream:
         session.warn(f"The dump was not loaded. To test that: swarmpy volume restore --as NEW_NAME {status.volume}")
+    if checked and status.test is not None and not _report_test(session, status, status.test):
+        return 1
     if doubt := status.divergence or status.shrinkage:
         session.warn(f"Error: {status.label}: {doubt}: see `swarmpy alert issues`")
         return 1
@@ -255,6 +261,16 @@ def _report(session: Session, status: BackupStatus, work: BackupWork) -> int:
     return 0
 
 
+def _report_test(session: Session, status: BackupStatus, test: RestoreTest) -> bool:
+    """Print the outcome of a restore test, and return whether it has proven the backup."""
+    if test.obstacle or test.error:
+        outcome = f"could not run: {test.obstacle}" if test.obstacle else f"failed: {test.error}"
+        session.warn(f"Error: the restore test of {status.label} {outcome}")
+        return False
+    session.echo(f"Tested {status.label}: a copy of {status.service} has started from the backup")
+    return True
+
+
 def _status_row(status: BackupStatus, now: float) -> dict[str, Any]:
     latest, trial, extent = status.latest, status.trial, " (in part)" if status.trial_part else ""
     return {
@@ -266,6 +282,7 @@ def _status_row(status: BackupStatus, now: float) -> dict[str, Any]:
         "LastBackup": format_age(latest, now) if latest else "",
         "Size": units.human_bytes(latest.size_bytes) if latest else "",
         "Verified": format_ago(trial.ended_at, now) + extent if trial.ended_at and not trial.error else "",
+        "Tested": format_ago(status.test.passed_at, now) if status.test and status.test.passed_at else "",
         "Pause": f"{max(status.pause_s, 0.01):.2f}s" if status.pause_s else "",
         "Status": f"{state}: {status.left_out}"
         if (state := status.state(now)) is BackupState.LEFT_OUT

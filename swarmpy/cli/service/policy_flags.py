@@ -62,6 +62,7 @@ BACKUP_FLAGS: Final = (
     Flag("backup-max-pause", "DURATION", "Maximum time for which a backup may pause the tasks (default: 10s)"),
     Flag("backup-exclude", "MOUNT|PATTERN", "What backups leave out; replaces the list, and '' clears it", many=True),
     Flag("backup-include", "MOUNT", "Directory to back up whatever its size; replaces the list", many=True),
+    Flag("backup-test", "true|false", "Whether a database's backups get restore tests (default: true)"),
     Flag("backup-target", "NAME", "Where to store backups (default: the oldest backup target)"),
 )
 

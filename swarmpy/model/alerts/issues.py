@@ -92,7 +92,7 @@ class Condition(enum.StrEnum):
         BACKUP_OVERDUE: a scheduled backup should have finished an hour ago.
         BACKUP_DIVERGED: a clone of the swarm writes backups to the same target.
         BACKUP_SHRUNK: a volume's latest backup is suddenly empty or tiny.
-        BACKUP_UNVERIFIED: a backup cannot be read back, or its trial restore fails.
+        BACKUP_UNVERIFIED: a backup cannot be read back, or its restore test fails.
         IMAGE_COPIES_MISSING: a service's swarm image has too few copies.
         IMAGE_VANISHED: a registry no longer has the digest that a service runs.
         REGISTRY_LOGIN_REJECTED: a registry rejects the login that is stored with a service.

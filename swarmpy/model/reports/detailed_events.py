@@ -156,12 +156,15 @@ def transfer_events(before: VolumeTransfer | None, after: VolumeTransfer, at: fl
 
 
 def backup_events(before: BackupStatus, after: BackupStatus, at: float) -> Iterator[NodeEvent]:
-    """Yield an event for a backup or a trial restore that has ended, such as `backup: failed`."""
+    """Yield an event for a backup, a read-back or a restore test that has ended, such as `backup: failed`."""
+    attributes = {"name": after.name, "service": after.service, "node": after.node, "target": after.target}
+    if after.test and before.test and after.test.tested_at > before.test.tested_at:
+        action = f"restore test: {'failed' if after.test_error else 'completed'}"
+        yield _event("volume", action, after.id, at, attributes, after.test_error)
     for work in BackupWork:
         status = after.work(work)
         if status.ended_at and status.ended_at != before.work(work).ended_at:
             action = f"{work.label}: {'failed' if status.error else 'completed'}"
-            attributes = {"name": after.name, "service": after.service, "node": after.node, "target": after.target}
             yield _event("volume" if after.volume else "swarm", action, after.id, at, attributes, status.error)
 
 

@@ -12,7 +12,10 @@ PREPARING: Final = "preparing"
 
 
 class OperationKind(enum.StrEnum):
-    """The kinds of operations. CONVERSION is the conversion to the mesh, and TRIAL is the trial restore of a backup."""
+    """The kinds of operations.
+
+    CONVERSION is the conversion to the mesh. TRIAL is the read-back of a backup, and TEST its restore test.
+    """
 
     UPGRADE = "upgrade"
     REBOOT = "reboot"
@@ -24,6 +27,7 @@ class OperationKind(enum.StrEnum):
     BACKUP = "backup"
     TRIAL = "trial"
     DEPLOY = "deploy"
+    TEST = "test"
 
 
 class Operation(Model, frozen=True):
@@ -74,4 +78,5 @@ class Operation(Model, frozen=True):
         """The operation in a sentence, such as `the reboot of node node2`."""
         if self.kind in (OperationKind.UPGRADE, OperationKind.CONVERSION):
             return f"the {self.kind} to {self.subject}"
-        return f"the {'trial restore' if self.kind == OperationKind.TRIAL else self.kind} of {self.subject}"
+        names = {OperationKind.TRIAL.value: "read-back", OperationKind.TEST.value: "restore test"}
+        return f"the {names.get(self.kind, self.kind)} of {self.subject}"

@@ -29,6 +29,7 @@ class BackupPolicy(Model, frozen=True):
         max_pause_s: in pause mode, the backup fails if it needs a longer pause.
         exclude: the mounts and the patterns of files to leave out; see `backup_scope.py`.
         include: the directories on a node that are saved whatever their size.
+        is_tested: a database's backups get restore tests.
     """
 
     schedule: str = "@daily"
@@ -40,6 +41,7 @@ class BackupPolicy(Model, frozen=True):
     max_pause_s: float = 10.0
     exclude: tuple[str, ...] = ()
     include: tuple[str, ...] = ()
+    is_tested: bool = True
 
 
 def format_keep(keep_s: float) -> str:

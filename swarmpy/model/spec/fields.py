@@ -407,6 +407,7 @@ FIELDS: Final[Mapping[type, tuple[Field, ...]]] = {
         Field("max_pause_s", "--backup-max-pause", ".max_pause", "MaxPause", FREE, PRIVATE, codec=DURATION),
         Field("exclude", "--backup-exclude", ".exclude", "Exclude", FREE, PRIVATE, codec=LIST),
         Field("include", "--backup-include", ".include", "Include", FREE, PRIVATE, codec=LIST),
+        Field("is_tested", "--backup-test", ".test", "Test", FREE, PRIVATE, codec=BOOL, level=14),
     ),
 }
 """The rows of each struct in a service spec."""

@@ -9,11 +9,12 @@ from msgspec.structs import replace
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup_guard import BackupGuard
 from swarmpy.model.storage.backup_stamp import BackupStamp
+from swarmpy.model.storage.restore_test import RestoreTest
 from swarmpy.model.storage.volume_claim import source_label
 from swarmpy.util.units import human_bytes
 
 TRIAL_PARTS: Final = 13
-"""The number of parts into which a repository is divided for trial restores.
+"""The number of parts into which a repository is divided for read-backs.
 
 Each weekly trial downloads one part, which adds up to a third of the repository per month.
 """
@@ -179,15 +180,15 @@ class BackupWork(enum.StrEnum):
     """The two kinds of recurring work on a volume. Each value is also the name of its field in `BackupStatus`."""
 
     BACKUP = "backup"
-    TRIAL = "trial"  # a trial restore of the latest backup
+    TRIAL = "trial"  # a read-back, which downloads and decrypts the backups without restoring them
 
     @property
     def label(self) -> str:
-        return "backup" if self is BackupWork.BACKUP else "trial restore"
+        return "backup" if self is BackupWork.BACKUP else "read-back"
 
 
 class WorkStatus(Model, frozen=True):
-    """The status of a volume's backups or of its trial restores. Times are Unix timestamps, and 0 stands for none.
+    """The status of a volume's backups or of its read-backs. Times are Unix timestamps, and 0 stands for none.
 
     Attributes:
         requested: how many runs users and deploys have requested. They write only this field and `canceled`.
@@ -232,7 +233,8 @@ class BackupState(enum.StrEnum):
     DIVERGED = "two histories"
     SHRUNK = "shrunk"
     IMAGES_MISSING = "images missing"
-    TRIAL_FAILED = "trial restore failed"
+    TRIAL_FAILED = "read-back failed"
+    TEST_FAILED = "restore test failed"
     RETENTION_FAILED = "retention failed"
 
 
@@ -249,7 +251,8 @@ class BackupStatus(Model, frozen=True):
         latest: the last successful backup.
         labels: the volume's labels, which a restore sets again. They name the stack that owns the volume.
         overdue_at: the Unix time from which the lack of a newer backup is an issue.
-        trial_part: which of the `TRIAL_PARTS` parts of the data the last trial restore read; 0 stands for all of them.
+        trial: the status of its read-backs.
+        trial_part: which of the `TRIAL_PARTS` parts of the data the last read-back read; 0 stands for all of them.
         source: for a directory or a node's copy, the path or the volume. `volume` then only names the backups.
         is_copy: other nodes have their own copies of the source, with separate backups.
         pause_s: how long the last backup paused the tasks.
@@ -257,6 +260,7 @@ class BackupStatus(Model, frozen=True):
         stamp: the last stamp that was given to a backup.
         has_diverged: the repository has histories that grew side by side, and no admin has chosen.
         guard: written only through `manager/backups/guard.py`, also in the API's transactions.
+        test: the status of its restore tests; None unless it has a database that gets them. It needs feature level 14.
     """
 
     id: str
@@ -284,6 +288,7 @@ class BackupStatus(Model, frozen=True):
     is_copy: bool = False
     pause_s: float = 0.0
     left_out: str = ""
+    test: RestoreTest | None = None
 
     @property
     def name(self) -> str:
@@ -311,8 +316,19 @@ class BackupStatus(Model, frozen=True):
             self.shrinkage,
             self.image_error,
             self.trial.error,
+            self.test_error,
         )
         return next(filter(None, errors), self.retention_error)
+
+    @property
+    def test_error(self) -> str:
+        """Why the last restore test has failed; empty if it has not."""
+        return "" if self.test is None else self.test.error
+
+    @property
+    def is_test_requested(self) -> bool:
+        """Whether a user is waiting for a restore test. One follows each requested read-back that is not canceled."""
+        return self.test is not None and self.trial.requested > max(self.test.served, self.trial.canceled)
 
     @property
     def divergence(self) -> str:
@@ -373,6 +389,7 @@ class BackupStatus(Model, frozen=True):
             BackupState.SHRUNK: self.shrinkage,
             BackupState.IMAGES_MISSING: self.image_error,
             BackupState.TRIAL_FAILED: self.trial.error,
+            BackupState.TEST_FAILED: self.test_error,
             BackupState.RETENTION_FAILED: self.retention_error,
             BackupState.OK: self.latest,
         }

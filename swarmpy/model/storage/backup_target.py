@@ -64,7 +64,8 @@ class TargetAccess(Model, frozen=True):
 class RepositoryAccess(Model, frozen=True):
     """The URL and credentials for the backups of one volume, or of the swarm's state if `volume` is empty.
 
-    `stamp` is set only for a call that makes a backup.
+    `stamp` is set only for a call that makes a backup. With `is_for_test`, the call is part of a restore test: it
+    delays no other call, and leaves more of the disk free.
     """
 
     url: str
@@ -72,6 +73,7 @@ class RepositoryAccess(Model, frozen=True):
     volume: str = ""
     password: str = ""
     stamp: BackupStamp | None = None
+    is_for_test: bool = False
 
 
 class Ownership(enum.StrEnum):

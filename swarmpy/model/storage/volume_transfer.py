@@ -23,11 +23,15 @@ _MAX_PREFIX_LENGTH: Final = 230
 
 
 class TransferKind(enum.StrEnum):
-    """Where the new data comes from: another node, a user's archive, or a backup."""
+    """Where the new data comes from: another node, a user's archive, or a backup.
+
+    TEST is a restore test, which only fills its staging volumes and deletes them. It needs feature level 14.
+    """
 
     MOVE = "move"
     IMPORT = "import"
     RESTORE = "restore"
+    TEST = "test"
 
 
 class TransferStep(enum.StrEnum):
@@ -59,6 +63,7 @@ class VolumeTransfer(Model, frozen=True):
         deploy_id: set if the transfer is part of a stack rollback that restores data. That rollback decides when the
             new data is swapped in.
         is_staged: the transfer is part of such a rollback, and its staging volumes hold all of the new data.
+        defect: what a restore test has found to be wrong with the backup. Its `error` means that it could not run.
     """
 
     id: str = ""
@@ -81,6 +86,7 @@ class VolumeTransfer(Model, frozen=True):
     backups: tuple[RestoredBackup, ...] = ()
     deploy_id: str = ""
     is_staged: bool = False
+    defect: str = ""
 
     @property
     def name(self) -> str:
@@ -97,6 +103,10 @@ class VolumeTransfer(Model, frozen=True):
         """Whether it restores a directory or a node's copy of a volume, so other nodes may have data of that name."""
         pairs = zip(self.volumes, self.backups, strict=False)
         return any(backup.directory or is_copy_of(backup.volume, volume) for volume, backup in pairs)
+
+    @property
+    def is_test(self) -> bool:
+        return self.kind is TransferKind.TEST
 
     @property
     def has_ended(self) -> bool:

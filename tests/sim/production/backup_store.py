@@ -10,6 +10,8 @@ from msgspec.structs import replace
 
 from swarmpy.errors import SwarmError, not_found, precondition
 from swarmpy.manager.backups.images import HeldImage
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.reports.stats import NodeStats, TaskStats, Usage
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, BackupSource, Omission, SavedBackup
 from swarmpy.model.storage.backup_history import OwnerRecord, marked
@@ -17,15 +19,17 @@ from swarmpy.model.storage.backup_order import saved_backup
 from swarmpy.model.storage.backup_stamp import BackupStamp
 from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.model.storage.volume_transfer import staging_name
+from swarmpy.model.workload.service import Service
 from swarmpy.util.clock import Clock
 from tests.sim.production.disks import Disks
 from tests.sim.production.worker import Worker
 
 HANG_S = 86400.0
+CAPACITY_BYTES = 100 * 1024**3
 
 
 class BackupStore:
-    """Implements `BackupCalls`.
+    """Implements `BackupCalls`, and the `Stats` from which restore tests learn what a node has free.
 
     Attributes:
         points: by volume name, oldest first. The swarm's state has the empty name.
@@ -39,6 +43,7 @@ class BackupStore:
         sources: by the name of a backup, what the node was last told to save.
         duration_s: how long each call takes.
         hanging: the volumes whose backups hang.
+        usage: what each node uses of its `CAPACITY_BYTES` of memory and of disk space.
     """
 
     def __init__(self, workers: Mapping[str, Worker], disks: Disks, clock: Clock) -> None:
@@ -55,6 +60,14 @@ class BackupStore:
         self.duration_s = 1.0
         self.hanging: set[str] = set()
         self.running = self.max_running = 0
+        self.usage = Usage(memory_bytes=1, disk_used_bytes=1)
+
+    def nodes(self, chosen: Sequence[Node]) -> list[NodeStats]:
+        totals = {"memory_total_bytes": CAPACITY_BYTES, "disk_total_bytes": CAPACITY_BYTES}
+        return [NodeStats(node.id, node.name, usage=self.usage, **totals) for node in chosen]
+
+    def tasks(self, service: Service) -> list[TaskStats]:
+        return []
 
     async def open_target(self, state: RepositoryAccess, *, is_read_only: bool) -> None:
         await self._call("open")
@@ -152,6 +165,10 @@ class BackupStore:
         (volume,) = process.volumes
         self._disks.put(node_id, volume, self.contents[point.id])
 
+    async def check_server(self, node_id: str, task_id: str, command: Sequence[str], staged: Sequence[str]) -> None:
+        self._workers[node_id].check_reachable()
+        await self._call("check files" if staged else "check server" if command else "check disk")
+
     async def list_volumes(self, node_id: str) -> dict[str, float]:
         return dict.fromkeys(self._workers[node_id].volumes, -1.0)
 
@@ -182,6 +199,10 @@ class BackupStore:
         return marked(self.points[volume], records, is_volume=True)
 
     async def _restore_call(self, name: str, node_id: str, repository: RepositoryAccess) -> None:
+        if repository.is_for_test:  # no restart waits for it
+            await self._call(f"test {name}", repository.volume)
+            self._workers[node_id].check_reachable()
+            return
         with self._workers[node_id].in_transfer_call(name):
             await self._call(name, repository.volume)
         self._workers[node_id].check_reachable()

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import os
+import random
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import replace
@@ -34,6 +35,8 @@ from swarmpy.manager.backups.guard import track_backup_changes
 from swarmpy.manager.backups.histories import Boot
 from swarmpy.manager.backups.loop import BackupRunner
 from swarmpy.manager.backups.restore_source import BackupSource
+from swarmpy.manager.backups.restore_test_source import RestoreTestSource
+from swarmpy.manager.backups.restore_test_starter import RestoreTestStarter
 from swarmpy.manager.certificates.loop import CertificateLoop
 from swarmpy.manager.certificates.orders import AcmeOrders
 from swarmpy.manager.deploys.loop import DeployController
@@ -137,6 +140,7 @@ class SimulatedCluster:
         self._election = asyncio.Lock()
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
+        self._test_ids = random.Random(0)
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
 
     async def elect_leader(self) -> None:
@@ -170,7 +174,10 @@ class SimulatedCluster:
             TransferKind.MOVE: MoveSource(self.disks, clock),
             TransferKind.IMPORT: UploadedSource(),
             TransferKind.RESTORE: BackupSource(store, clock, random_bytes, self.backup_store),
+            TransferKind.TEST: RestoreTestSource(store, clock, random_bytes, self.backup_store),
         }
+        # The other ids are consecutive, so all other transfers have the same short id, which names their loaders.
+        self.restore_tests = RestoreTestStarter(store, clock, self._test_ids.randbytes, self.backup_store)
         loops = (
             dispatcher,
             Allocator(store, clock),
@@ -190,7 +197,7 @@ class SimulatedCluster:
             MeshAdmitter(store),
             MeshConverter(store, self.raft, clock, self._test_pairs),
             TransferRunner(store, clock, self.disks, sources, dispatcher.claims.reported_copy),
-            BackupRunner(store, clock, self.backup_store, boot=self.boot),
+            BackupRunner(store, clock, self.backup_store, self.restore_tests, boot=self.boot),
             DeployController(store, clock, DeployWriter(self._api_store, clock, random_bytes), self._send_request),
             TaskReaper(store),
             SecretAndConfigDataReaper(store, clock),
@@ -356,8 +363,8 @@ class SimulatedCluster:
         return self.store.view().get(TASKS, task_id)
 
     def transfers(self) -> list[VolumeTransfer]:
-        """Return the transfers that have not ended, oldest first."""
-        unfinished = (one for one in self.store.view().all(VOLUME_TRANSFERS) if not one.has_ended)
+        """Return the transfers that have not ended, oldest first. Restore tests do not count."""
+        unfinished = (one for one in self.store.view().all(VOLUME_TRANSFERS) if not (one.has_ended or one.is_test))
         return sorted(unfinished, key=lambda one: (one.created_at, one.id))
 
     def operations(self) -> dict[str, str]:

@@ -77,7 +77,7 @@ class DataOperations(Actor):
 
     @operation(4)
     async def back_up(self) -> None:
-        """Request a backup or a trial restore."""
+        """Request a backup or a read-back."""
         if names := self.model.backed_up(self.cluster):
             name, work = self.rng.choice(names), self.rng.choice(["backup", "backup", "backup", "trial"])
             volumes = self.model.volumes_of(self.cluster, name)

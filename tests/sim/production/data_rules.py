@@ -4,6 +4,7 @@
 11. A volume never has writers on two nodes, nor two of one stop-first replica.
 12. The managers never delete the last copy of the newest data.
 13. A backup has the newest data unless that was given up, and a restore brings back the backup that it names.
+    Restore tests run one at a time, use only their own volumes, and never fail a good backup.
 14. A command is refused, and a transfer fails, only for a reason that the model knows.
 15. No node is restarted during an older transfer, and no data is moved to a node that is being drained.
 16. Every operation is listed while it runs, waits for no younger backup, and ends (`ending.py`).
@@ -18,6 +19,7 @@ from swarmpy.manager.store.tables import BACKUPS, NODES, SWARM_IMAGES, TASKS, UP
 from swarmpy.model.cluster.upgrade import UpgradeState
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup_order import position, rival_backups
+from swarmpy.model.storage.restore_test import RESTORE_TEST_LABEL
 from swarmpy.model.storage.volume_transfer import TransferKind, TransferStep, VolumeTransfer
 from tests.sim.production.cluster import SimulatedCluster
 from tests.sim.production.disks import is_staging
@@ -58,6 +60,8 @@ class DataObserver(TaskObserver):
         self._follow_transfers()
         if process.volumes:
             self._log(f"{process.version.name}.{process.slot} starts on {process.node}")
+        if RESTORE_TEST_LABEL in process.version.labels and not all(map(is_staging, filter(None, process.volumes))):
+            self._report(f"rule 13: a restore test mounts {process.volumes}")
         for volume in (one for one in process.volumes if not is_staging(one)):
             if not self.lineage.is_newest(process.node, volume):
                 self._check_start_without_data(process, volume)
@@ -220,7 +224,13 @@ class DataObserver(TaskObserver):
             assert len(replicas) == len(set(replicas)), f"rule 11: {volume} has the writers {replicas}"
 
     def _check_transfers(self) -> None:
-        for transfer in self.cluster.store.view().all(VOLUME_TRANSFERS):
+        transfers = self.cluster.store.view().all(VOLUME_TRANSFERS)
+        tests = [one for one in transfers if one.is_test]
+        assert sum(one.step is TransferStep.COPYING for one in tests) <= 1, "rule 13: two restore tests run at once"
+        assert not any(one.is_committed or one.stopped for one in tests), "rule 13: a restore test has changed data"
+        for status in self.cluster.store.view().all(BACKUPS):
+            assert not status.test_error, f"rule 13: a good backup has failed its restore test: {status.test_error}"
+        for transfer in (one for one in transfers if not one.is_test):
             has_failed = transfer.error and not transfer.is_committed and not transfer.is_canceled
             assert not has_failed or transfer.id in self._model.disturbed, (
                 f"rule 14: the {transfer.kind} of {transfer.name} failed: {transfer.error}"

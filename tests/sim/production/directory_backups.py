@@ -45,7 +45,8 @@ class DirectoryBackups(Directories):
         if self.rng.random() < 0.3:
             await self.change_leader()
         await self.cluster.wait_until(lambda: not self.cluster.transfers(), _LIMIT_S)
-        transfer = max(self.cluster.store.view().all(VOLUME_TRANSFERS), key=lambda one: one.created_at)
+        transfers = (one for one in self.cluster.store.view().all(VOLUME_TRANSFERS) if not one.is_test)
+        transfer = max(transfers, key=lambda one: one.created_at)
         assert transfer.has_ended, f"rule 41: the restore still {transfer.message}"
         restored = dict.fromkeys(before, DATA)
         if transfer.is_committed:

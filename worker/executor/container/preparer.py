@@ -18,6 +18,7 @@ from swarmpy.model.spec.container import HostConfig
 from swarmpy.model.spec.kernel import DOMAIN_NAME
 from swarmpy.model.spec.service_spec import STACK_LABEL, ContainerSpec, Isolation, TaskSpec
 from swarmpy.model.states import NamespaceMode
+from swarmpy.model.storage.restore_test import RESTORE_TEST_LABEL
 from swarmpy.reasons import Reason
 from swarmpy.registry.credentials import Credentials
 from swarmpy.util.ids import short_id
@@ -57,6 +58,8 @@ _LABEL_PREFIX: Final = "swarmpy"
 _CRUN_LABEL: Final = f"{_LABEL_PREFIX}.crun"
 _MAX_PIDS: Final = 4 * 1024 * 1024
 """The kernel's highest PID limit. It stands for none where crun 1.8 would write -1, which cgroup v1 rejects."""
+_LOW_PRIORITY: Final = HostConfig(cpu_shares=128, blkio_weight=10)
+"""An eighth of the default share of a busy CPU. With much less, a server would miss its own timeouts."""
 
 
 class ContainerPreparer:
@@ -315,7 +318,7 @@ class ContainerPreparer:
             cgroup=self._cgroup_path(assignment.id),
             mounts=(*builtin_mounts, *mounts),
             devices=devices,
-            host_config=assignment.host_config,
+            host_config=_LOW_PRIORITY if RESTORE_TEST_LABEL in assignment.version.labels else assignment.host_config,
             joined=joined,
             runtime_has_rro=self.runtimes.find(task.container.isolation.runtime).supports_recursive_read_only,
             is_for_crun=files.crun_marker.exists() or self.runtimes.choose(task.container) == CRUN,

@@ -1,4 +1,4 @@
-"""Which part of a repository each trial restore reads."""
+"""Which part of a repository each read-back reads."""
 
 from msgspec.structs import replace
 

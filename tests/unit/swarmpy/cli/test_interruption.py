@@ -47,7 +47,7 @@ def test_nothing_continues_before_the_request(manager, patch):
 
 def test_a_trial_restore(manager, patch):
     patch("backups.Backups", start=returning([BackupStatus(id="data")]), wait=press_ctrl_c)
-    assert manager("swarmpy backup verify db").err == f"The trial restore {SEE} `swarmpy operation cancel ID`.\n"
+    assert manager("swarmpy backup verify db").err == f"The read-back {SEE} `swarmpy operation cancel ID`.\n"
 
 
 def test_a_wait_that_has_failed_is_not_said_to_continue(manager, patch):

@@ -56,3 +56,30 @@ async def test_a_target_that_takes_no_data_is_named_as_the_cause(monkeypatch):
     with pytest.raises(SwarmError, match="the backup target has accepted no data"):
         await dump.run(lambda _: asyncio.Event().wait())
     assert dump.has_ended
+
+
+PG_DUMP = b"--\n-- PostgreSQL database dump\n--\n" + b"row\n" * 100
+
+
+@pytest.mark.parametrize("chunk_bytes", [7, 4096])
+@pytest.mark.parametrize(
+    ("data", "is_cut_short"),
+    [
+        (PG_DUMP, True),
+        (PG_DUMP + b"-- PostgreSQL database dump complete\n" + b"GRANT ALL;\n" * 100, False),
+        (b"row\n" * 100 + PG_DUMP, False),
+        (b"PGDMP", False),
+    ],
+)
+async def test_only_a_dump_with_a_header_and_no_trailer_is_cut_short(monkeypatch, chunk_bytes, data, is_cut_short):
+    async def execute(api, params, stdin, on_started, send):
+        assert b"".join([chunk.data async for chunk in stdin]) == data
+        return AttachSessionResult(0)
+
+    monkeypatch.setattr(commands, "execute", execute)
+    monkeypatch.setattr(commands, "CHUNK_BYTES", chunk_bytes)
+    api = SimpleNamespace(runner=SimpleNamespace(assignments={"task"}), get=lambda _: SimpleNamespace(service_id="db"))
+    dump = asyncio.StreamReader()
+    dump.feed_data(data)
+    dump.feed_eof()
+    assert await commands.run_restore(api, "task", ("load",), dump, len(data)) is is_cut_short
