@@ -175,6 +175,40 @@ async def test_an_update_is_rolled_back_with_a_backup_that_would_have_expired(tm
         assert (await swarm.client.services.get("shop_db")).service.spec.task.container.image == IMAGE
 
 
+SERVER = "#!/bin/sh\ntouch /data/db/WiredTiger /data/db/$HOSTNAME-$RANDOM.lock\nexec httpd -f -p 27017\n"
+DATABASE_STACK = """
+services:
+  db:
+    image: mongo:7
+    command: mongod
+    stop_signal: SIGKILL
+    volumes: ["db:/data/db", "SCRIPT:/bin/mongod:ro"]
+    deploy: {{update_config: {{monitor: 1ms}}}}
+    x-swarmpy: {{backup: {{schedule: "@yearly", max_pause: 2m}}}}
+volumes: {{db: {{}}}}
+"""
+
+
+async def test_a_restore_test_fails_if_the_image_initializes_a_new_database(tmp_path):
+    (script := tmp_path / "mongod").write_text(SERVER)
+    script.chmod(0o755)
+    async with OverlaySwarm(1) as swarm:
+        node = swarm.manager
+        await run(node, "tag", IMAGE, "mongo:7")
+        await deploy(swarm, tmp_path, DATABASE_STACK.replace("SCRIPT", str(script)), volumes=1)
+        files = sorted(data_dir(node, "shop_db").iterdir())
+        await run(node, "backup", "run", "shop_db")
+        assert "Tested volume shop_db" in (await run(node, "backup", "verify", "shop_db")).out
+
+        await run(node, "service", "update", "-d", "--backup-exclude", "WiredTiger", "shop_db")
+        await run(node, "backup", "run", "shop_db")
+        failed = await run(node, "backup", "verify", "shop_db", check=False)
+        assert failed.status == 1 and "the backup has no WiredTiger" in failed.err
+        assert "failed the restore test of volume shop_db" in (await run(node, "alert", "issues")).out
+        assert (await run(node, "volume", "ls", "-q")).out.split() == ["shop_db"]
+        assert sorted(data_dir(node, "shop_db").iterdir()) == files
+
+
 async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", with_hanging_restic(tmp_path / "bin"))
     async with OverlaySwarm(1) as swarm:

@@ -43,3 +43,20 @@ def test_any_other_last_line_is_kept(text, expected):
 def test_cruns_exec_error_reads_like_runcs(message, expected):
     line = f'{{"msg":"exec container process {message}","level":"error","time":"2027-01-05T21:49:51.184523Z"}}\n'
     assert choose_error_line([line.encode()]).decode() == expected
+
+
+@pytest.mark.parametrize(
+    "lines",
+    [
+        (
+            "[9] FATAL:  the database system is starting up",
+            "[8] PANIC:  cause",
+            "[1] LOG:  database system is shut down",
+        ),
+        ("[1] LOG:  starting", "[1] FATAL:  cause", "[1] DETAIL:  more"),
+        ("0 [Note] starting", "0 [ERROR] cause", "0 [ERROR] Unknown storage engine", "0 [ERROR] Aborting"),
+        ("[1] FATAL:  earlier", "[1] LOG:  running", "cause"),
+    ],
+)
+def test_a_database_server_is_quoted_with_the_error_before_its_shutdown(lines):
+    assert choose_error_line([line.encode() for line in lines]).endswith(b"cause")

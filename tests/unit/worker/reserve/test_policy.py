@@ -41,6 +41,7 @@ def grown(amount, *, minutes=1, regained=0, **fields):
 
 
 VICTIMS = {
+    "a restore test": ({"used": 20, "has_data": True, "is_expendable": True}, grown(500)),
     "more growth": (grown(400), grown(100)),
     "growth, not size": (grown(20), grown(10, used=800)),
     "faster": (grown(60), grown(400, minutes=600)),
