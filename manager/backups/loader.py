@@ -51,6 +51,8 @@ from swarmpy.reasons import Reason
 
 _ENDLESS_RETRIES: Final = 10**6
 """A database may fail its health check while it initializes or loads, which must not end the task."""
+_MAX_TEST_STOP_S: Final = 2.0
+"""Short, so that no drain waits. A server that saves its data only when it stops can still begin to."""
 _KILLED_FIRST: Final = 1000
 _SECRETS_DIRECTORY: Final = "/run/secrets"
 _EXITED: Final = (TaskState.COMPLETE, TaskState.FAILED)
@@ -74,8 +76,9 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str
 
     def isolated(record: MountRecord) -> Mount:
         if record.source in staged:
-            subpath = {key: value for key, value in record.mount.options.items() if key == "subpath"}
-            return Mount(MountType.VOLUME, staged[record.source], record.mount.target, record.mount.read_only, subpath)
+            plain = Mount(type=MountType.VOLUME, target=record.mount.target, read_only=record.mount.read_only)
+            is_declared = record.origin is Origin.VOLUME and not record.path
+            return replace(record.mount if is_declared else plain, source=staged[record.source])
         if record.is_written and is_scratch(record.target) and not record.target.startswith(_SECRETS_DIRECTORY):
             return Mount(type=MountType.VOLUME, target=record.mount.target)  # the server's socket or logs
         return replace(record.mount, read_only=True) if record.source else record.mount
@@ -83,6 +86,8 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str
     container = spec.task.container
     container = replace(container, hostname=container.hostname or transfer.backups[0].point.hostname)
     check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
+    if (commands := dump_commands(spec)) is None or commands.is_built_in:
+        check = Healthcheck(test=("NONE",))  # it may need the network, and only a user's restore command relies on it
     mounts = {record.target: isolated(record) for record in mounts_of(spec.task).all}  # the last of a target counts
     # Uploaded files that are merged into a volume are part of its backups.
     secrets = tuple(file for file in container.secrets if not (file.archive_part and file.target in mounts))
@@ -103,10 +108,8 @@ def restore_test_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mappi
     is_dump = transfer.backups[0].point.is_stream
 
     def without_real_data(record: MountRecord) -> Mount:
-        is_data = record.is_written and (
-            record.origin is Origin.IMAGE or f"{record.target}/".startswith(DATABASE_PATHS)
-        )
-        if record.source in staged or not (is_data or "{{" in record.source):
+        is_data = record.origin is Origin.IMAGE or f"{record.target}/".startswith(DATABASE_PATHS)
+        if record.source in staged or not ((record.is_written and is_data) or "{{" in record.source):
             return record.mount
         # The backup lacks these files. The real restore of a dump could not write there either.
         return Mount(type=MountType.VOLUME, target=record.mount.target, read_only=is_dump)
@@ -116,10 +119,8 @@ def restore_test_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mappi
     container = replace(
         container,
         mounts=tuple(map(without_real_data, records)),
-        # A health check may need the network. The real restore of a dump waits for it all the same.
-        healthcheck=container.healthcheck if is_dump else Healthcheck(test=("NONE",)),
         oom_score_adj=_KILLED_FIRST,
-        stop_grace_period_s=0.0,
+        stop_grace_period_s=min(container.stop_grace_period_s, _MAX_TEST_STOP_S),
         drain_timeout_s=0.0,
     )
     task = replace(spec.task, container=container, log_driver=LogDriver())
