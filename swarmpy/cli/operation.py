@@ -48,7 +48,7 @@ def cancel(session: Session, refs: Sequence[str]) -> int:
 
     async def cancel_one(client: Client, ref: str) -> None:
         canceled = await client.operations.cancel(ref)
-        if canceled.kind in tuple(TransferKind):
+        if canceled.kind in tuple(TransferKind) and canceled.kind != TransferKind.TEST:
             await follow_cancellation(session, client, canceled.object_id)
         elif canceled.kind == OperationKind.UPGRADE:
             session.echo(f"Rolling back {canceled.label}: see `swarmpy swarm upgrade`.")

@@ -18,6 +18,7 @@ from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.service_spec import Mount, NetworkAttachment, Placement, ServiceMode
 from swarmpy.model.states import ModeKind, MountType, TaskState
 from swarmpy.model.storage.engines import DATABASE_LABEL
+from swarmpy.model.storage.restore_test import RESTORE_TEST_LABEL
 from swarmpy.model.storage.volume_transfer import TransferStep
 from swarmpy.rpc.convert import to_proto
 from swarmpy.rpc.policy import PACKAGE, policy_of
@@ -90,7 +91,7 @@ class Updates(Releases):
 
     def releases_running(self) -> set[tuple[str, str]]:
         processes = (one for worker in self.cluster.workers.values() for one in worker.processes.values())
-        running = (one for one in processes if one.status.state is TaskState.RUNNING)
+        running = (one for one in processes if one.is_running and RESTORE_TEST_LABEL not in one.version.labels)
         return {(one.version.name, one.image) for one in running if one.version.name.startswith("app_")}
 
     async def start_return(self, **options) -> None:

@@ -140,6 +140,7 @@ class SimulatedCluster:
         self._election = asyncio.Lock()
         self._term: list[asyncio.Task] = []
         self.clients: list[asyncio.Task] = []
+        # By default, ids are consecutive, so transfers have the same short id. It names their loaders.
         self._test_ids = random.Random(0)
         self.extra_loops: list[Callable[[Scheduler], Coroutine[object, object, None]]] = []  # for the next leaders
 
@@ -176,7 +177,6 @@ class SimulatedCluster:
             TransferKind.RESTORE: BackupSource(store, clock, random_bytes, self.backup_store),
             TransferKind.TEST: RestoreTestSource(store, clock, random_bytes, self.backup_store),
         }
-        # The other ids are consecutive, so all other transfers have the same short id, which names their loaders.
         self.restore_tests = RestoreTestStarter(store, clock, self._test_ids.randbytes, self.backup_store)
         loops = (
             dispatcher,

@@ -9,6 +9,7 @@ import pytest
 
 from swarmpy.errors import SwarmError
 from swarmpy.model.storage.backup import BackupPoint
+from swarmpy.model.storage.backup_target import RepositoryAccess
 from swarmpy.worker.backup.restore import MIN_FREE_BYTES, raise_when_full, restore_directory, restore_files
 from tests.support.clock import FakeClock
 
@@ -33,8 +34,17 @@ async def test_a_restore_stops_before_the_disk_is_full(data, monkeypatch):
 
     set_free_space(monkeypatch, MIN_FREE_BYTES - 1)
     with pytest.raises(SwarmError, match=r"the backup is 5GiB.* --node"):
-        await restore_files(SimpleNamespace(restore_directory=restore), POINT, data, FakeClock())
+        await restore_files(
+            SimpleNamespace(restore_directory=restore, access=RepositoryAccess("/nfs")), POINT, data, FakeClock()
+        )
     assert not list(data.iterdir())
+
+
+async def test_a_restore_test_leaves_more_space_than_a_restore(data):
+    access = RepositoryAccess("/nfs", is_for_test=True)
+    repository = SimpleNamespace(restore_directory=lambda *_: asyncio.Event().wait(), access=access)
+    with pytest.raises(SwarmError, match="fell below 1GiB"):
+        await restore_files(repository, POINT, data, FakeClock())
 
 
 async def test_a_small_path_is_restored_on_a_nearly_full_disk(data, monkeypatch):
@@ -56,7 +66,9 @@ async def test_a_backup_cannot_make_the_volume_a_link_to_another_directory(data)
         (data.parent / "_restore/_data").symlink_to(data.parent)
 
     with pytest.raises(SwarmError, match="cannot restore into"):
-        await restore_files(SimpleNamespace(restore_directory=restore), POINT, data, FakeClock())
+        await restore_files(
+            SimpleNamespace(restore_directory=restore, access=RepositoryAccess("/nfs")), POINT, data, FakeClock()
+        )
     assert not data.is_symlink()
 
 
