@@ -85,6 +85,7 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str
 
     container = spec.task.container
     container = replace(container, hostname=container.hostname or transfer.backups[0].point.hostname)
+    container = replace(container, readiness=None, primary=None)
     check = replace(container.healthcheck or Healthcheck(), retries=_ENDLESS_RETRIES)
     if (commands := dump_commands(spec)) is None or commands.is_built_in:
         check = Healthcheck(test=("NONE",))  # it may need the network, and only a user's restore command relies on it
@@ -93,7 +94,7 @@ def loader_spec(spec: ServiceSpec, transfer: VolumeTransfer, staged: Mapping[str
     secrets = tuple(file for file in container.secrets if not (file.archive_part and file.target in mounts))
     task = replace(
         spec.task,
-        container=replace(container, mounts=tuple(mounts.values()), secrets=secrets, healthcheck=check, readiness=None),
+        container=replace(container, mounts=tuple(mounts.values()), secrets=secrets, healthcheck=check),
         reservations=NO_RESOURCES,  # the service's own task may still hold the reserved resources
         restart=RestartPolicy(condition=RestartCondition.NONE),
         placement=Placement(constraints=(f"node.id=={transfer.node_id}",), volume_affinity=VolumeAffinity.NONE),
