@@ -2,17 +2,19 @@
 
 import asyncio
 import json
+import socket
 
 import pytest
 import pytest_asyncio
 from aiohttp import web
+from msgspec.structs import replace
 
 from swarmpy.model.networking.route import closed_route
 from swarmpy.model.networking.route_options import ForwardAuthSpec
 from swarmpy.model.reports.version_counts import VersionCounts
 from swarmpy.worker.edge import option_rules
 from tests.support.edge import LOCALHOST, TARGET, backend
-from tests.support.edge_site import HOST, new_rig, plain, seen_by_task
+from tests.support.edge_site import CERTIFICATE, HOST, SECURE, curl, new_rig, plain, seen_by_task
 from tests.support.ports import free_port
 from tests.support.route_options import client_of, serving
 
@@ -209,3 +211,48 @@ async def test_each_request_gets_the_whole_timeout_and_then_a_503(app, monkeypat
         assert await status(client, 4) == 503, "on a new connection"
         assert await status(client, 0) == 200
     assert delays_s == [0, 1, 4, 4, 0], "no request was aborted and repeated"
+
+
+async def statuses(rig, cookie):
+    """Return the statuses of two simultaneous requests, one over HTTP/1.1 and one over HTTP/2."""
+    options = ("-b", cookie, "-o", "/dev/null", "-w", "%{http_version} %{http_code}")
+    results = await asyncio.gather(*(curl(rig, "/", version, *options) for version in ("--http1.1", "--http2")))
+    versions, codes = zip(*(output.split() for _, output in results), strict=True)
+    assert versions == (b"1.1", b"2")
+    return {int(code) for code in codes}
+
+
+@pytest.mark.needs("curl")
+async def test_http2_clients_get_the_same_verdicts(rig, auth):
+    route = replace(SECURE, prefers_http2=True, forward_auth=AUTH)
+    await rig.set_routes(route, certificates=[CERTIFICATE], resolved=RESOLVED)
+    for cookie, status in {
+        "user=ann": 200,
+        "a=b": 302,
+        "reply=bad": 400,
+        "reply=error": 503,
+        "reply=drop": 503,
+    }.items():
+        assert await statuses(rig, cookie) == {status}
+    seen = json.loads((await curl(rig, "/", "--http2", "-H", "Cookie: a=b", "-H", ANN, "-H", "Remote-User: bob"))[1])
+    assert seen["headers"]["remote-user"] == "ann"
+
+
+@pytest.mark.needs("curl")
+@pytest.mark.parametrize(("accepts_after_s", "status"), [(0.5, 200), (3.3, 200), (7.5, 503)])
+async def test_an_auth_service_that_accepts_connections_late_gets_two_attempts(app, accepts_after_s, status):
+    # The kernel ignores new connections while a listener's queue is full. Each attempt lasts three seconds.
+    with socket.create_server((LOCALHOST, 0), backlog=0) as listener, socket.create_connection(listener.getsockname()):
+        async with new_rig() as rig:
+            await rig.set_backends(backend("one", app.port), backend("auth", listener.getsockname()[1], "login"))
+            route = replace(SECURE, prefers_http2=True, forward_auth=AUTH)
+            await rig.set_routes(route, certificates=[CERTIFICATE], resolved=RESOLVED)
+            requests = asyncio.ensure_future(statuses(rig, "user=ann"))
+            await asyncio.sleep(accepts_after_s)
+            assert requests.done() == (status == 503)
+            await (runner := web.ServerRunner(web.Server(AuthService().handle), shutdown_timeout=0.1)).setup()
+            try:
+                await web.SockSite(runner, listener).start()
+                assert (await requests, await statuses(rig, "user=ann")) == ({status}, {200})
+            finally:
+                await runner.cleanup()
