@@ -25,7 +25,7 @@ from swarmpy.reasons import UNHEALTHY_PREFIX, Reason
 from swarmpy.security import sealing
 from swarmpy.util.archive.file_tree import TreeEntry, content_bytes, unpack_tree
 
-NOT_QUOTED: Final = "<not quoted: the service's files are too large to mask their passwords>"
+NOT_QUOTED: Final = "<not quoted: the service's files are too large or binary, so their passwords cannot be masked>"
 
 _MAX_CACHED_VERSIONS: Final = 8
 _MAX_ARCHIVED_BYTES: Final = 256 * 1024
@@ -34,7 +34,7 @@ stall the leader."""
 
 
 class _Values(NamedTuple):
-    """The masker for a service version. `is_complete` is false if the version has files that were too large to read."""
+    """The masker for a service version. `is_complete` is false if the version has binary or too large files."""
 
     masker: ValueMasker
     is_complete: bool
@@ -56,7 +56,7 @@ class QuoteMasker:
         """Return a line of a task's output with the task's sensitive values masked.
 
         If the values can no longer be read from the store, the whole line is replaced with `HIDDEN`. If the
-        task's files are too large to mask, it is replaced with `NOT_QUOTED`, unless the node has written it.
+        task's files cannot be masked, it is replaced with `NOT_QUOTED`, unless the node has written it.
         """
         if not output:
             return output
@@ -161,18 +161,19 @@ def _read_values(view: StoreView, version_id: str, *, for_log_reader: bool) -> _
     values += (text for archive in sent for text in archive or ())
     values += (password for text in texts for password in find_passwords(text))
     masker = ValueMasker(values, (entry for entry in container.env if not (for_log_reader and is_plain_path(entry))))
-    return _Values(masker, None not in sent and len(configs) <= _MAX_ARCHIVED_BYTES)
+    return _Values(masker, None not in sent and len(configs) <= _MAX_ARCHIVED_BYTES and b"\0" not in configs)
 
 
 def _read_archives(view: StoreView, container: ContainerSpec) -> Iterator[list[str] | None]:
-    """Yield the text files of each uploaded archive, or None if it is gone or no longer fits `_MAX_ARCHIVED_BYTES`."""
+    """Yield the texts of each uploaded archive, or None if it is gone, has a binary file, or is too large to read."""
     capacity_bytes = _MAX_ARCHIVED_BYTES
     for part, *others in archives(container).values():
         data = None if others else read_secret(view, part.payload)
         entries = [] if data is None else _small_archive(data, capacity_bytes)
         capacity_bytes -= content_bytes(entries)
-        texts = [entry.data.decode(errors="replace") for entry in entries if b"\0" not in entry.data]
-        yield texts if entries else None  # even an empty directory has an entry
+        texts = [entry.data.decode(errors="replace") for entry in entries]
+        is_binary = any("\0" in text for text in texts)
+        yield texts if entries and not is_binary else None  # even an empty directory has an entry
 
 
 def _read_config(view: StoreView, payload: str) -> bytes:

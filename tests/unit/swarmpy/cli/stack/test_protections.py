@@ -99,11 +99,14 @@ async def test_passwords_in_arguments_and_configs_are_masked_in_quotes(project):
 
 
 @pytest.mark.parametrize("mount", ["volumes: ['./app:/app:ro']", "configs: [app]"])
-@pytest.mark.parametrize(("padding_bytes", "expected"), [(1000, "bad <hidden>"), (300_000, NOT_QUOTED)])
-async def test_output_that_cannot_be_masked_is_not_quoted(project, mount, padding_bytes, expected):
+@pytest.mark.parametrize(
+    ("padding", "count", "expected"),
+    [("# padding\n", 100, "bad <hidden>"), ("# padding\n", 30_000, NOT_QUOTED), ("\0", 1, NOT_QUOTED)],
+)
+async def test_output_that_cannot_be_masked_is_not_quoted(project, mount, padding, count, expected):
     await put(project.api.store, NODES, Node(id="a", description=NodeDescription("a"), state=NodeState.READY))
     (project.directory / "app").mkdir()
-    project.write("# padding\n" * (padding_bytes // 10) + "password = letmein1", "app/settings")
+    project.write(padding * count + "password = letmein1", "app/settings")
     project.write(f"services: {{web: {{image: web, {mount}}}}}\nconfigs: {{app: {{file: app/settings}}}}")
     await project.deploy()
     view = project.api.store.view()
