@@ -19,6 +19,7 @@ from swarmpy.model.deploys.restrictions import keep_sources
 from swarmpy.model.networking.endpoints import AppProtocol, Transport
 from swarmpy.model.spec.fields import fields_by_path, fields_of
 from swarmpy.model.spec.service_spec import (
+    EXPLICIT_ROOT,
     EndpointSpec,
     FileReference,
     OmittedSettings,
@@ -189,16 +190,16 @@ def _with_versions(
 
     Docker clients send no version, and a missing version would select the newest.
     """
-    previous = {(reference.source, reference.target): reference for reference in before}
-    return tuple(
-        _with_version(reference, previous.get((reference.source, reference.target))) for reference in requested
-    )
+    previous = {(file.source, file.target or file.source): file for file in before}
+    return tuple(_with_version(file, previous.get((file.source, file.target or file.source))) for file in requested)
 
 
 def _with_version(requested: FileReference, previous: FileReference | None) -> FileReference:
     if previous is None:
         return requested
     requested = replace(requested, archive_part=requested.archive_part or previous.archive_part)
+    if (requested.uid, requested.gid, previous.uid) == ("0", "0", EXPLICIT_ROOT):  # the client sends back what it read
+        requested = replace(requested, uid=EXPLICIT_ROOT)
     if requested.payload not in ("", previous.payload):
         return requested
     return replace(requested, payload=previous.payload, is_template=previous.is_template)

@@ -32,6 +32,7 @@ from swarmpy.model.spec.fields import defaults, fields_of
 from swarmpy.model.spec.payloads import split_payload_id
 from swarmpy.model.spec.service_spec import (
     DEFAULT_ISOLATION,
+    EXPLICIT_ROOT,
     ContainerSpec,
     FileReference,
     RestartPolicy,
@@ -251,7 +252,8 @@ def _host_line(entry: str) -> str:
 
 def _file_reference_document(reference: FileReference, kind: str) -> Document:
     """Return a secret or config reference; `kind` is "Secret" or "Config"."""
-    file = {"Name": reference.target or reference.source, "UID": reference.uid, "GID": reference.gid}
+    uid = "0" if reference.uid == EXPLICIT_ROOT else reference.uid
+    file = {"Name": reference.target or reference.source, "UID": uid, "GID": reference.gid}
     object_id, number = split_payload_id(reference.payload)
     return {
         "File": {**file, "Mode": reference.mode},

@@ -20,6 +20,7 @@ from swarmpy.model.spec.payloads import WRITABLE_ARCHIVE, archives, split_payloa
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.secret_variables import variable_name
 from swarmpy.model.spec.service_spec import (
+    EXPLICIT_ROOT,
     STACK_LABEL,
     ContainerSpec,
     FileReference,
@@ -194,7 +195,8 @@ def _format_item(value: object, networks: Mapping[str, str]) -> str:
             number = split_payload_id(value.payload)[1] or "the first"
             if variable := variable_name(value):
                 return f"{value.source} as ${variable} (version {number})"
-            return f"{value.source} at {value.target} (version {number}, {value.uid}:{value.gid}, 0{value.mode:o})"
+            uid = "root" if value.uid == EXPLICIT_ROOT else value.uid
+            return f"{value.source} at {value.target} (version {number}, {uid}:{value.gid}, 0{value.mode:o})"
         case Mount():
             location = ":".join(filter(None, (value.source, value.target, "ro" if value.read_only else "")))
             options = {"driver": value.driver, **value.options, **value.driver_options, **value.labels, STACK_LABEL: ""}

@@ -74,7 +74,7 @@ class Mount(Model, frozen=True):
 
 EXPLICIT_ROOT: Final = "00"
 """The `uid` of a file for which the user has named root. Docker's clients send "0" for an omitted owner, and a task's
-user may take over such a file. Nodes and Docker's clients of any release keep this other spelling of the number."""
+user may take over such a file. Nodes of any release read this other spelling of the number, which users never see."""
 
 
 class FileReference(Model, frozen=True):

@@ -15,10 +15,12 @@ from swarmpy.docker_json.service_request import parse_service_request
 from swarmpy.engine_api.redaction import SERVICE_SPEC_VIEW
 from swarmpy.engine_api.service_updates import restricted_update
 from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort
+from swarmpy.model.networking.route import RouteSpec
 from swarmpy.model.spec.autoscaling import AutoscalingPolicy
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.rollout import DEFAULT_ROLLOUT_POLICY, RolloutPolicy, UpdateHook
 from swarmpy.model.spec.service_spec import (
+    EXPLICIT_ROOT,
     ContainerSpec,
     EndpointSpec,
     FileReference,
@@ -137,6 +139,27 @@ def test_a_port_keeps_its_allow_list_when_its_target_changes() -> None:
     body = JsonObject({"EndpointSpec": {"Ports": [{"TargetPort": 90, "PublishedPort": 80}]}})
     (port,) = preserve_extension_fields(parse_service_request(body), before, body).endpoint.ports
     assert (port.target, port.allow) == (90, ("private",))
+
+
+def test_a_file_that_omits_restrictions_lifts_none() -> None:
+    endpoint = EndpointSpec(ports=(PortSpec(80, published=80, allow=("private",)),))
+    before = ServiceSpec(name="web", endpoint=endpoint, routes=(RouteSpec("a.example", 80, basic_auth="users"),))
+    body = JsonObject({"EndpointSpec": {"Ports": [{"TargetPort": 80, "PublishedPort": 80}]}})
+    spec = preserve_extension_fields(parse_service_request(body), before, body)
+    assert (spec.endpoint, spec.routes) == (endpoint, before.routes)
+
+
+@pytest.mark.parametrize(("sent", "expected"), [("0", EXPLICIT_ROOT), ("33", "33")])
+def test_an_explicit_root_owner_is_shown_as_0_and_survives_an_update(sent: str, expected: str) -> None:
+    secret = FileReference("key", target="key", uid=EXPLICIT_ROOT, mode=0o400)
+    before = ServiceSpec(name="web", task=TaskSpec(container=ContainerSpec(image="web", secrets=(secret,))))
+    document = _as_docker_knows_it(spec_document(before))
+    file = document["TaskTemplate"]["ContainerSpec"]["Secrets"][0]["File"]
+    assert file["UID"] == "0"
+    file["UID"] = sent
+    body = JsonObject(document)
+    (kept,) = preserve_extension_fields(parse_service_request(body), before, body).task.container.secrets
+    assert kept.uid == expected
 
 
 def test_client_can_set_http_load_balancing() -> None:
