@@ -13,7 +13,7 @@ from swarmpy.manager.store.tables import SERVICES
 from swarmpy.manager.store.view import cluster_level
 from swarmpy.model import features
 from swarmpy.model.alerts.issues import ClusterIssue, Condition
-from swarmpy.model.cluster.firewall import exposes_database
+from swarmpy.model.deploys.port_rules import database_ports
 from swarmpy.model.deploys.restrictions import open_twins
 from swarmpy.model.networking.port_sources import ANY, PRIVATE
 from swarmpy.model.spec.service_spec import PortSpec
@@ -29,7 +29,8 @@ def open_port_issues(observed: Observations) -> Iterator[ClusterIssue]:
             summary = f"has the database port {port.published or port.target} open to anyone"
             yield new_issue(Condition.DATABASE_PORT_OPEN, service, summary, _advice(service, port))
         twins = open_twins(service.spec) if is_finalized and service.spec.routes else {}
-        for port in [port for port in twins if port in databases or not exposes_database(port)][:1]:
+        closed = set(database_ports(service.spec)) - set(databases) if twins else ()
+        for port in [port for port in twins if port not in closed][:1]:
             summary = (
                 f"lets anyone bypass the restricted route {twins[port].address} on port {port.published or port.target}"
             )

@@ -17,7 +17,7 @@ from swarmpy.manager.api.credentials import inherited_credentials
 from swarmpy.manager.api.deploy_records import mark_undone
 from swarmpy.manager.api.networks import remove_network
 from swarmpy.manager.api.restorable import check_restorable
-from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, offer_routes, with_routes_taken_back
+from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, offer_routes, spec_after_rollback
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
@@ -35,7 +35,6 @@ from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import CONFIGS, SECRETS, SERVICES, STACK_DEPLOYS, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, DeployPhase, StagedService, staged_id
-from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.workload.service import RegistryAuth, Service
@@ -147,8 +146,7 @@ class DeployWriter:
             return restore_spec(tx, old, spec, now_s, sub_paths=_sub_paths(tx, deploy) if spec.routes else {}), []
         if kind is DeployEventKind.RECREATED:
             options = options._replace(auth=staged.before_auth)
-            present = with_routes_taken_back(tx, replace(spec, routes=()), spec, _sub_paths(tx, deploy))
-            spec = keep_restrictions(present, spec)
+            spec = spec_after_rollback(tx, None, spec, _sub_paths(tx, deploy))
         elif kind not in (DeployEventKind.RELEASED, DeployEventKind.PROTECTED) and staged.desired is not None:
             options = options._replace(auth=staged.desired.auth, source=staged.desired.source)
         if old is None:

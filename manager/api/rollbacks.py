@@ -20,7 +20,7 @@ from swarmpy.manager.api.removed_services import check_removed_services, reason_
 from swarmpy.manager.api.resolve import find_service
 from swarmpy.manager.api.restorable import check_restorable, check_undo_has_effect
 from swarmpy.manager.api.rollout_checks import rollback_warnings
-from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, with_routes_taken_back
+from swarmpy.manager.api.route_moves import SubPaths, dropped_sub_paths, spec_after_rollback
 from swarmpy.manager.api.routes import route_conflicts
 from swarmpy.manager.api.service_checks import port_conflicts, service_warnings
 from swarmpy.manager.api.service_writes import WriteOptions, create_service, restore_spec
@@ -265,7 +265,7 @@ def _recreate(
     if reason := reason_to_stay_removed(tx, record):
         return StackRollbackStep(service_id=record.id, name=record.name, skip_reason=reason)
     earlier = recreated_spec(tx, record)
-    spec = keep_restrictions(with_routes_taken_back(tx, replace(earlier, routes=()), earlier, sub_paths), earlier)
+    spec = spec_after_rollback(tx, None, earlier, sub_paths)
     _, warnings = create_service(tx, service_id, spec, WriteOptions(record.before_auth, take_routes=True), now_s)
     warnings += describe_unpublished(earlier, spec)
     return StackRollbackStep(service_id=service_id, name=record.name, warnings=tuple(warnings), is_recreated=True)

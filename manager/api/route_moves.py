@@ -1,4 +1,4 @@
-"""The routes that a service takes from, or gives up to, other services of its stack. Pure."""
+"""The routes and ports that a service takes from, or gives up to, other services of its stack. Pure."""
 
 from __future__ import annotations
 
@@ -9,12 +9,14 @@ from msgspec.structs import replace
 
 from swarmpy.manager.api.deploy_records import latest_deploy
 from swarmpy.manager.policy.route_handovers import last_given_up, start_handover
-from swarmpy.manager.store.tables import DEPLOY_RECORDS, ROUTE_HANDOVERS, SERVICES
+from swarmpy.manager.store.tables import DEPLOY_RECORDS, ROUTE_HANDOVERS, SERVICES, STAGED_SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.history import DeployChange
+from swarmpy.model.deploys.restrictions import keep_restrictions
+from swarmpy.model.networking.port_sources import is_restricted
 from swarmpy.model.networking.route import RouteSpec
-from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
+from swarmpy.model.spec.service_spec import STACK_LABEL, EndpointSpec, PortSpec, ServiceSpec
 from swarmpy.model.workload.service import Service
 
 SubPaths: TypeAlias = Mapping[str, Sequence[RouteSpec]]
@@ -71,7 +73,32 @@ def _sub_paths_of_others(view: StoreView, stack: str, restored: ServiceSpec) -> 
     return found
 
 
-def with_routes_taken_back(
+def spec_after_rollback(
+    view: StoreView, present: ServiceSpec | None, restored: ServiceSpec, sub_paths: SubPaths | None
+) -> ServiceSpec:
+    """Return `restored` with the restrictions that a rollback keeps. `present` is None for a removed service."""
+    present = present or replace(restored, routes=(), endpoint=EndpointSpec())
+    ports = (*present.endpoint.ports, *_ports_taken_back(view, present, restored))
+    present = replace(present, endpoint=replace(present.endpoint, ports=ports))
+    return keep_restrictions(_with_routes_taken_back(view, present, restored, sub_paths), restored)
+
+
+def _ports_taken_back(view: StoreView, present: ServiceSpec, restored: ServiceSpec) -> list[PortSpec]:
+    """Return the ports that `restored` publishes again, with the lists that they had in the stack's other services.
+
+    Such a service has released the port by now: it was rolled back first, or the undo of a deploy has removed it.
+    """
+    wanted = {(port.published, port.transport) for port in restored.endpoint.ports if port.published}
+    wanted -= {(port.published, port.transport) for port in present.endpoint.ports}
+    if not ((stack := restored.labels.get(STACK_LABEL)) and wanted):
+        return []
+    specs = [other.previous_spec for other in view.find(SERVICES, "stack", stack)]
+    specs += (row.desired.spec for row in view.all(STAGED_SERVICES) if row.stack == stack and row.desired)
+    ports = (port for spec in specs if spec and spec.name != restored.name for port in spec.endpoint.ports)
+    return [port for port in ports if is_restricted(port.allow) and (port.published, port.transport) in wanted]
+
+
+def _with_routes_taken_back(
     view: StoreView, present: ServiceSpec, restored: ServiceSpec, sub_paths: SubPaths | None
 ) -> ServiceSpec:
     """Return a service's present spec, plus the routes of its stack that a rollback to `restored` would take.

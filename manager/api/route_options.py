@@ -37,13 +37,13 @@ def option_conflicts(
     Args:
         in_deploy: the stack's own services and configs may not exist yet. The client has checked them in the file.
     """
+    ports = spec.endpoint.ports
     if cluster_level(view) > features.LAST_LEVEL:  # COMPAT(0.11.0)
         for port, route in new_open_twins(before, spec).items():
-            problem = (
-                f"port {port.published or port.target} would let anyone bypass the restricted route {route.address}"
-            )
-            fix = twin_fix(spec, port, has_file=in_deploy)
-            yield Problem(f"endpoint.ports[{spec.endpoint.ports.index(port)}]", f"{problem}: {fix}")
+            number = port.published or port.target
+            problem = f"port {number} would let anyone bypass the restricted route {route.address}"
+            path = f"endpoint.ports[{ports.index(port)}]" if port in ports else f"routes[{spec.routes.index(route)}]"
+            yield Problem(path, f"{problem}: {twin_fix(spec, port, has_file=in_deploy)}")
     if not spec.routes or (before is not None and before.routes == spec.routes):
         return
     view, stored = unfiltered(view), before.routes if before else ()

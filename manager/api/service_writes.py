@@ -22,7 +22,7 @@ from swarmpy.manager.api.rollout_checks import (
     check_canary_endpoints,
     update_warnings,
 )
-from swarmpy.manager.api.route_moves import SubPaths, offer_routes, specs_before_latest_deploy, with_routes_taken_back
+from swarmpy.manager.api.route_moves import SubPaths, offer_routes, spec_after_rollback, specs_before_latest_deploy
 from swarmpy.manager.api.route_options import check_route_options
 from swarmpy.manager.api.routes import check_routes
 from swarmpy.manager.api.scale_checks import check_replicas
@@ -52,7 +52,6 @@ from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.manager.volumes.single_writers import overlap_notes, with_remote_database
 from swarmpy.model import features
 from swarmpy.model.deploys.port_rules import rules_after_write
-from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.networking.endpoints import ServicePort
 from swarmpy.model.old_formats import dropped_legacy_paths
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
@@ -197,7 +196,7 @@ def restore_spec(
         sub_paths: the `dropped_sub_paths` of the stack's rollback that this is a part of.
     """
     spec = without_run_request(spec, service.spec)
-    spec = keep_restrictions(with_routes_taken_back(tx, service.spec, spec, sub_paths), spec)
+    spec = spec_after_rollback(tx, service.spec, spec, sub_paths)
     check_spec(tx, spec, service)
     check_credentials(spec, auth)
     check_feature_levels(tx, spec)

@@ -18,6 +18,7 @@ from swarmpy.model.deploys.port_rules import (
     rules_after_rollback,
     rules_after_write,
 )
+from swarmpy.model.deploys.restrictions import is_host_container
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.networking.port_sources import ANY, PRIVATE
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
@@ -47,17 +48,23 @@ def allow_edit(spec: ServiceSpec, port: PortSpec, source: str, *, has_file: bool
         return f"run {allow_port(spec.name, port, source).quoted}"
     options = {"target": port.target, **publish_options(port)}  # stack files name the target first
     entry = ", ".join(f"{_STACK_KEYS.get(option, option)}: {value}" for option, value in options.items())
-    return f"write its entry in `ports` as `{{{entry}, x-allow: [{source}]}}`"
+    return f"write its entry in `ports` as `{{{entry}, x-allow: [{source}]}}`{_range_note(spec, port)}"
+
+
+def _range_note(spec: ServiceSpec, port: PortSpec) -> str:
+    """Return a note for a port that may come from a range, which the entry for one port must not replace."""
+    number = port.published or port.target
+    has_neighbor = any(abs((other.published or other.target) - number) == 1 for other in spec.endpoint.ports)
+    return " (in addition to a range that includes the port)" if has_neighbor else ""
 
 
 def twin_fix(spec: ServiceSpec, port: PortSpec, *, has_file: bool) -> str:
     """Return the edits with which a write would not make a port an open twin of a restricted route."""
-    edit = (
-        allow_edit(spec, port, PRIVATE, has_file=True)
-        if has_file
-        else f"publish it as `{publish_value(port, PRIVATE)}`"
-    )
-    return f"remove the port, which the route does not need, or {edit}. With `{ANY}` for `{PRIVATE}`, it stays open"
+    flag = f"publish it as `{publish_value(port, PRIVATE)}`{_range_note(spec, port)}"
+    edit = allow_edit(spec, port, PRIVATE, has_file=True) if has_file else flag
+    is_own = port.mode is PublishMode.HOST and is_host_container(spec)
+    removal = "take the service off the host's network" if is_own else "remove the port, which the route does not need"
+    return f"{removal}, or {edit}. With `{ANY}` for `{PRIVATE}`, it stays open"
 
 
 def port_notes(service: Service | None, spec: ServiceSpec, *, has_file: bool = False) -> Iterator[str]:

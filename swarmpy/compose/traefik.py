@@ -211,6 +211,6 @@ def _check(router: _Router, claims: RouteClaims) -> None:
     problems = (claims.conflict(route), *(problem.message for problem in check_routes(spec)))
     if router.prefix and (problem := next(filter(None, problems), "")):
         raise invalid(f"a stack file would refuse its route ({problem})")
-    router.notes += (f"remove port {port.target} from `ports`, where it is open to all" for port in open_twins(spec))
+    router.notes += (f"port {port.target} is open to all: remove it or give it `x-allow`" for port in open_twins(spec))
     if (path := route.path) != "/":
         router.notes.append(f"a path matches whole segments as spelled: {path} and {path}/*, but not {path}.php")

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from swarmpy.compose.placement import impossible_constraints, unmet_placement
 from swarmpy.compose.refusals import deploy_error, locate
+from swarmpy.compose.removals import refuse_omissions
 from swarmpy.compose.selection import check_dependencies
 from swarmpy.deploy.admission import StackReview, review_stack
 from swarmpy.deploy.compose_defaults import apply_compose_defaults
@@ -57,6 +58,7 @@ async def review_request(
             review = await review_stack(listener, client, request, replace(expected, services=services), existing, {})
             nodes, errors = await client.nodes.list(), review.found[Severity.ERROR]
             found = [*_check_images(request, expected.services, nodes), *_check_placement(review, existing, nodes)]
+            found += refuse_omissions(existing, expected.services, prune=request.prune)
             if request.whole:
                 found += check_dependencies(expected.services, request.whole, {service.name for service in existing})
             for diagnostic in found:
@@ -90,6 +92,7 @@ async def review_final(
     completed = keep_deployed_protection(listener, completed, existing)
     image_volumes = {} if request.quiet else await find_image_volumes(resolver, completed.services, existing)
     review = await review_stack(listener, client, request, completed, existing, image_volumes)
+    review.found[Severity.ERROR] += refuse_omissions(existing, completed.services, prune=request.prune)
     review.raise_errors(request.name)
     return review
 

@@ -9,6 +9,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Final
 
+from msgspec.structs import replace
+
 from swarmpy.errors import invalid
 from swarmpy.model.networking.endpoints import AppProtocol, PublishMode, ServicePort, Transport
 from swarmpy.model.networking.port_sources import ANY, PRIVATE
@@ -120,16 +122,18 @@ def parse_expose(text: str) -> tuple[PortSpec, ...]:
 def deduplicate_ports(ports: Iterable[PortSpec]) -> tuple[PortSpec, ...]:
     """Remove redundant ports.
 
-    These are exposed ports that are also published (and so already reachable by service name), and duplicate entries
-    without a fixed published port.
+    These are exposed ports that are also published (and so already reachable by service name), duplicate entries
+    without a fixed published port, and ports that are given again with an `allow` list, such as one of a range.
     """
     ports = tuple(ports)
+    restated = {replace(port, allow=()) for port in ports if port.allow}
     published = {(port.target, port.transport) for port in ports if port.publish}
     first: dict[PortSpec, PortSpec] = {}
     return tuple(
         port
         for port in ports
-        if (port.publish or (port.target, port.transport) not in published)
+        if port not in restated
+        and (port.publish or (port.target, port.transport) not in published)
         and (port.published or first.setdefault(port, port) is port)
     )
 

@@ -10,7 +10,7 @@ from swarmpy.manager.store.tables import ROUTE_HANDOVERS
 from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import ForwardAuthSpec
-from swarmpy.model.spec.service_spec import UpdateConfig
+from swarmpy.model.spec.service_spec import EndpointSpec, PortSpec, UpdateConfig
 from swarmpy.model.states import UpdateOrder
 from tests.sim.production.model import ADMIN, OFFICE
 from tests.sim.production.shop import scenario
@@ -183,6 +183,18 @@ async def test_an_undo_keeps_the_restrictions_that_the_failed_new_owner_had(worl
     assert await world.cluster.wait_until(lambda: world.cluster.entry_node.routes[HOST][1].allow == OFFICE, 60)
     async with responders(world.cluster):
         assert (await app.finish()).result is not DeployResult.SUCCEEDED
+
+
+@pytest.mark.parametrize("is_new", [False, True])
+@pytest.mark.parametrize("is_renamed", [False, True])
+@scenario
+async def test_an_undo_keeps_the_list_that_the_failed_new_owner_gave_a_port(world, is_new, is_renamed):
+    app = await deployed(world, service("api", 1, port=8080), *(() if is_new else (service("front", 1),)))
+    front = service("front", 1, fate="-crash", endpoint=EndpointSpec(ports=(PortSpec(8000, 8080, allow=OFFICE),)))
+    await app.start(front, *(() if is_renamed else (service("api", 1),)), prune=True)
+    async with responders(world.cluster):
+        assert (await app.finish()).result is DeployResult.ROLLED_BACK
+    assert [port.allow for port in world.cluster.service(f"{APP}_api").spec.endpoint.ports] == [OFFICE]
 
 
 def with_admin_path(short, number, **options):

@@ -1,8 +1,8 @@
-"""The restrictions that a port or a route keeps when a later file restates it, in either syntax. No I/O."""
+"""The restrictions that a stack file's port or route states, lifts or inherits, in either syntax. No I/O."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -15,12 +15,14 @@ ROUTE_RESTRICTIONS: Final = {option_name(field): field.removesuffix("_s") for fi
     "auth-header": "auth_headers"
 }
 """Each option of the short syntax, with its key in the long syntax."""
+LIFTING_VALUES: Final = {"allow": "any", "basic-auth": "none", "forward-auth": "none"}
+"""The values with which a route says that it has no such restriction. The others are lifted with `false`."""
 
 
 def inherit_restrictions(item: YamlNode, earlier: YamlNode, keys: Mapping[str, str]) -> YamlNode:
     """Return a list item with each restriction of the item `earlier` that it does not mention itself."""
-    own = _given(item, keys)
-    kept = {name: texts for name, texts in _given(earlier, keys).items() if texts and name not in own}
+    own = given_restrictions(item, keys)
+    kept = {name: texts for name, texts in given_restrictions(earlier, keys).items() if texts and name not in own}
     if not kept:
         return item
     if not isinstance(item.value, dict):
@@ -33,7 +35,22 @@ def inherit_restrictions(item: YamlNode, earlier: YamlNode, keys: Mapping[str, s
     return replace(item, value=entries)
 
 
-def _given(item: YamlNode, keys: Mapping[str, str]) -> dict[str, list[str]]:
+def without_lifted(route: YamlNode, secrets: Collection[str]) -> YamlNode:
+    """Return a route without the options that have their `LIFTING_VALUES`. A secret's name does not lift a login."""
+    given = given_restrictions(route, ROUTE_RESTRICTIONS)
+    lifted = {name for name, value in LIFTING_VALUES.items() if given.get(name) == [value]}
+    if LIFTING_VALUES["basic-auth"] in secrets:
+        lifted.discard("basic-auth")
+    if "forward-auth" in lifted:
+        lifted.add("auth-header")
+    if isinstance(route.value, dict):
+        keys = {ROUTE_RESTRICTIONS[name] for name in lifted}
+        return replace(route, value={key: node for key, node in route.value.items() if key not in keys})
+    kept = (option for option in split_options(f",{route.value}") if option.partition("=")[0] not in lifted)
+    return replace(route, value=",".join(map(quote_option, kept))) if lifted else route
+
+
+def given_restrictions(item: YamlNode, keys: Mapping[str, str]) -> dict[str, list[str]]:
     """Return the values of the restrictions that an item mentions. One that has `!reset` has no values."""
     if isinstance(item.value, dict):
         return {name: _texts(item.value[key]) for name, key in keys.items() if key in item.value}

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from swarmpy.compose import values
 from swarmpy.compose.configs_secrets import StackConfigOrSecret
 from swarmpy.compose.diagnostics import StackDiagnostics, attribute_errors_to, did_you_mean
+from swarmpy.compose.files.restrictions import without_lifted
 from swarmpy.compose.files.tree import YamlNode
 from swarmpy.compose.key_paths import node_at
 from swarmpy.errors import invalid
@@ -68,6 +69,7 @@ def check_route_conflicts(
 def _parse_route(
     node: YamlNode, data: Mapping[str, Mapping[str, StackConfigOrSecret]], services: Mapping[str, str]
 ) -> routes.RouteFields:
+    node = without_lifted(node, data["secrets"])
     fields = (
         _parse_route_mapping(node.mapping) if isinstance(node.value, dict) else routes.parse_route(values.text(node))
     )

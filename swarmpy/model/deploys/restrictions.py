@@ -9,12 +9,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.model.networking.endpoints import Transport, addresses_conflict
-from swarmpy.model.networking.port_sources import admits_more, is_public_binding
+from swarmpy.model.networking.endpoints import PublishMode, Transport, addresses_conflict
+from swarmpy.model.networking.network import HOST
+from swarmpy.model.networking.port_sources import PRIVATE, admits_more, is_public_binding
 from swarmpy.model.networking.route import RouteSpec, TlsMode, is_below
 from swarmpy.model.networking.route_options import IDENTITY_HEADERS
 from swarmpy.model.spec.service_spec import PortSpec, ServiceSpec
-from swarmpy.model.states import enum_name
+from swarmpy.model.states import Runtime, enum_name
 from swarmpy.model.storage.changes.protection import keep_at_most_one, keep_backups, protection_warnings
 
 _MAX_NAMED: Final = 3
@@ -60,12 +61,24 @@ def with_restrictions_of(strict: RouteSpec, route: RouteSpec) -> RouteSpec:
     return replace(route, **kept)
 
 
+def is_host_container(spec: ServiceSpec) -> bool:
+    return spec.task.runtime is Runtime.CONTAINER and any(joined.target == HOST for joined in spec.task.networks)
+
+
 def open_twins(spec: ServiceSpec) -> dict[PortSpec, RouteSpec]:
-    """Return the published ports on which anyone reaches the target of a restricted route, each with that route."""
+    """Return the ports on which anyone reaches the target of a restricted route, each with that route.
+
+    A container on the host's network has its targets as host-mode ports, even if its spec does not list them.
+    """
     restricted = {(route.port, Transport.TCP): route for route in spec.routes if route.is_restricted}
+    ports = list(spec.endpoint.ports)
+    if is_host_container(spec):
+        on_host = (port for port in ports if port.mode is PublishMode.HOST and not port.address)
+        listed = {(port.target, port.transport) for port in on_host if port.published in (0, port.target)}
+        ports += (PortSpec(target, target, mode=PublishMode.HOST) for target, _ in sorted(restricted.keys() - listed))
     return {
         port: route
-        for port in spec.endpoint.ports
+        for port in ports
         if (route := restricted.get((port.target, port.transport)))
         if port.publish and not port.allow and is_public_binding(port.address)
     }
@@ -118,8 +131,7 @@ def _restrict_routes(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec
     now, then = _by_host(present.routes), _by_host(restored.routes)
     routes = {route.address: route for route in restored.routes}
     for host in then | now:
-        wildcard = f"*.{host.partition('.')[2]}"
-        strict, serving = (hosts.get(host) or hosts.get(wildcard, []) for hosts in (now, then))
+        strict, serving = _routes_of(now, host), _routes_of(then, host)
         if strict and (restricted := list(_restrict(serving, strict))) != serving:
             # Once a host has a route of its own, the wildcard's routes no longer apply to it. So copy each of them to
             # the host.
@@ -129,12 +141,19 @@ def _restrict_routes(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec
 
 
 def _restrict_ports(present: ServiceSpec, restored: ServiceSpec) -> ServiceSpec:
-    """Return `restored` with the present `allow` lists of ports, and without the ports that would become open twins."""
+    """Return `restored` with the present `allow` lists of ports, and without the ports that would become open twins.
+
+    A container on the host's network would still listen on such a port, so only a list can close it.
+    """
     twins, ports = new_open_twins(present, restored), []
-    lists = inherited_sources(present.endpoint.ports, restored.endpoint.ports)
-    for port, allow in zip(restored.endpoint.ports, lists, strict=True):
+    unlisted = {(port.target, port.transport): port for port in twins if port not in restored.endpoint.ports}
+    listed = (port for port in restored.endpoint.ports if port.publish or (port.target, port.transport) not in unlisted)
+    reachable = (*listed, *unlisted.values())
+    for port, allow in zip(reachable, inherited_sources(present.endpoint.ports, reachable), strict=True):
         if allow and (port in twins or admits_more(port.allow, than=allow)):
             ports.append(replace(port, allow=allow))
+        elif port in twins and port.mode is PublishMode.HOST and is_host_container(restored):
+            ports.append(replace(port, allow=(PRIVATE,)))
         elif port not in twins:
             ports.append(port)
     return replace(restored, endpoint=replace(restored.endpoint, ports=tuple(ports)))
@@ -168,7 +187,7 @@ def describe_undo(present: ServiceSpec, earlier: ServiceSpec, restored: ServiceS
 def describe_unpublished(earlier: ServiceSpec, restored: ServiceSpec) -> Iterator[str]:
     """Yield a warning if a rollback to `earlier` has left ports unpublished."""
     twins = open_twins(replace(earlier, routes=restored.routes))
-    if closed := sorted(set(map(_port_name, twins)) - _published(restored)):
+    if closed := sorted(set(map(_port_name, twins)) & (_published(earlier) - _published(restored))):
         yield f"{_listed('port', closed)} is not published, as it would bypass a restricted route: give it `allow`"
 
 
@@ -177,6 +196,16 @@ def _by_host(routes: Sequence[RouteSpec]) -> dict[str, list[RouteSpec]]:
     for route in routes:
         hosts.setdefault(route.host, []).append(route)
     return hosts
+
+
+def _routes_of(hosts: Mapping[str, list[RouteSpec]], host: str) -> list[RouteSpec]:
+    return hosts.get(host) or hosts.get(f"*.{host.partition('.')[2]}", [])
+
+
+def route_successors(present: Sequence[RouteSpec], routes: Sequence[RouteSpec]) -> dict[RouteSpec, RouteSpec]:
+    """Return, for each present route, the one among `routes` that would get its requests, if there is one."""
+    hosts = _by_host(routes)
+    return {old: new for old in present if (new := _route_for(_routes_of(hosts, old.host), old.path))}
 
 
 def _restrict(restored: Sequence[RouteSpec], present: Sequence[RouteSpec]) -> Iterator[RouteSpec]:

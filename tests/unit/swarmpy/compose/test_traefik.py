@@ -271,7 +271,7 @@ def test_a_route_that_conflicts_with_another_services_is_refused():
 
 def test_a_published_port_beside_a_restriction_is_named():
     web = labeled(*DEFINED, *router("web", middlewares="lan")) | {"ports": ["8080:80"]}
-    assert suggested(web=web).notes == ["remove port 80 from `ports`, where it is open to all"]
+    assert suggested(web=web).notes == ["port 80 is open to all: remove it or give it `x-allow`"]
 
 
 @pytest.mark.parametrize(("labels", "routes"), [([], []), (["traefik.enable=true"], ["a.test:80"])])

@@ -137,7 +137,7 @@ async def test_a_misspelled_key_keeps_the_backups_or_is_refused(project):
     ("before", "after", "flags", "removed"),
     [
         (ROUTED, "services: {web: {image: web}}", "", "route a.example of shop_web"),
-        (ROUTED, ROUTED.replace(",allow=10.0.0.0/8", ""), "-q", "`allow` from route a.example of shop_web"),
+        (ROUTED, ROUTED.replace("10.0.0.0/8", "any"), "-q", "`allow` from route a.example of shop_web"),
         (ROUTED, "services: {api: {image: api}}", "--prune", "route a.example of shop_web"),
         (ROUTED, "services: {api: {image: api}}", "", None),
         (ROUTED, ROUTED.replace("  web:", "  api:"), "--prune", None),

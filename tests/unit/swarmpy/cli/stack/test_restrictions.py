@@ -1,5 +1,7 @@
 """Restrictions hold beside published ports, and through merged files, updates and rollbacks."""
 
+import re
+
 import pytest
 from msgspec.structs import replace
 
@@ -11,6 +13,7 @@ from swarmpy.manager.policy.route_handovers import served_routes
 from swarmpy.manager.store.tables import CLUSTERS, SERVICES
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.model import features
+from swarmpy.model.validate import validate_service
 from swarmpy.parsing.routes import format_options
 from tests.support.store import put
 
@@ -124,11 +127,158 @@ async def test_the_rollback_of_one_service_says_that_a_route_which_it_takes_back
     assert "port 8080/tcp is not published" in done.err and "is published again" not in done.err
 
 
-@pytest.mark.parametrize("name", ["web", "renamed"])
-async def test_a_deploy_says_that_it_removes_a_ports_list(project, name):
-    await deploy(project, web("'8080:81,allow=private'"))
-    project.write(f"services: {{{name}: {{image: web, ports: ['8080:81']}}}}")
-    assert "`x-allow` from port 8080 of shop_web" in (await project.deploy("--prune shop")).err
+@pytest.mark.parametrize("rest", ["", "web: {image: web}"])
+async def test_a_stacks_rollback_keeps_the_list_of_a_port_that_it_takes_back(project, rest):
+    await deploy(project, "{image: web, ports: ['8080:81']}", others="front: {image: front}")
+    project.write(f"services: {{front: {{image: front, ports: ['8080:82,allow=private']}}, {rest}}}")
+    await project.deploy("--prune shop")
+    await project.run("stack rollback -d shop")
+    assert ports(project) == {8080: PRIVATE}
+
+
+async def test_another_services_open_port_is_no_reason_to_restore_a_twin(project):
+    await deploy(project, web("'8080:80'", OPEN), others="front: {image: front}")
+    await deploy(project, web(image="web:2"), others="front: {image: front, ports: ['8080:82,allow=any']}")
+    await project.run("stack rollback -d shop")
+    assert ports(project) == {}
+
+
+async def test_a_services_rollback_keeps_the_list_of_a_port_that_it_takes_back(project):
+    await deploy(project, "{image: web, ports: ['8080:81']}", others="front: {image: front}")
+    await project.run("service update -d --env-add A=1 --publish-rm 81 shop_web")
+    await project.run("service update -d --env-add A=1 --publish-add 8080:82,allow=private shop_front")
+    await project.run("service rollback -d shop_front")
+    assert "port 8080/tcp kept its `allow` list" in (await project.run("service rollback -d shop_web")).err
+    assert ports(project) == {8080: PRIVATE}
+
+
+async def refusal(project, services):
+    """Return the error with which both a plan and a deploy are refused, before any change."""
+    project.write(f"services: {{{services}}}\nsecrets: {{users: {{file: users}}}}")
+    revision = project.api.store.revision
+    error = (await project.deploy("--prune shop", status=1)).err.partition("Error:")[2]
+    assert error in (await project.run("stack plan --resolve-image never --prune shop", status=1)).err
+    assert project.api.store.revision == revision
+    return error
+
+
+async def deploy_with_users(project, services, flags="--prune"):
+    project.write("ann:$2y$05$" + "a" * 53, "users")
+    project.write(f"services: {{{services}}}\nsecrets: {{users: {{file: users}}}}")
+    await project.deploy(f"{flags} shop")
+
+
+@pytest.mark.parametrize(("name", "port"), [("web", "8080:81"), ("renamed", "8080:81"), ("web", "9090:81")])
+async def test_a_file_that_omits_a_ports_list_is_refused_with_an_edit_that_works(project, name, port):
+    await deploy_with_users(project, "web: {image: web, ports: ['8080:81,allow=private']}")
+    error = await refusal(project, f"{name}: {{image: web, ports: ['{port}']}}")
+    assert f"services.{name}.ports[0]" in error and "`x-allow: [private]`" in error and "`x-allow: [any]`" in error
+    await deploy_with_users(
+        project, f"{name}: {{image: web, ports: [{{target: 81, published: 8080, x-allow: [any]}}]}}"
+    )
+    await deploy_with_users(project, f"{name}: {{image: web, ports: ['8080:81']}}")
+
+
+@pytest.mark.parametrize(("before", "after"), [("8080:81", "127.0.0.1:8080:81"), ("5432:5432", "5432:5432")])
+async def test_a_port_that_is_closed_without_its_list_may_omit_it(project, before, after):
+    await deploy(project, f"{{image: web, ports: ['{before},allow=198.51.100.7']}}")
+    await deploy(project, f"{{image: web, ports: ['{after}']}}")
+
+
+def routed(name, *routes):
+    return f"{name}: {{image: web, expose: [80], x-swarmpy: {{routes: [{', '.join(routes)}]}}}}"
+
+
+@pytest.mark.parametrize(
+    "options", ["allow=10.0.0.0/8", "basic-auth=users", "forward-auth=web:80,auth-header=Who", "maintenance", "hsts"]
+)
+@pytest.mark.parametrize("route", ["'a.example:80,tls=internal%s'", "{host: a.example, port: 80, tls: internal%s}"])
+async def test_a_file_that_omits_a_routes_restriction_is_refused_with_an_edit_that_works(project, options, route):
+    await deploy_with_users(project, routed("web", f"'{OPEN},{options}'"))
+    error = await refusal(project, routed("web", route % ""))
+    assert "compose.yaml:1: services.web.x-swarmpy.routes[0]" in error
+    edit = error.partition("lift it with `")[2].partition("`")[0]
+    await deploy_with_users(project, routed("web", route % f",{edit}"))
+    assert format_options(project.specs["shop_web"].routes[0]) == []
+    await deploy_with_users(project, routed("web", route % ""))
+
+
+@pytest.mark.parametrize(
+    ("address", "name", "successor"),
+    [
+        ("a.example", "renamed", "a.example"),
+        ("a.example/admin", "web", "a.example"),
+        ("a.example/admin", "renamed", "a.example"),
+        ("admin.a.example", "web", "*.a.example"),
+    ],
+)
+async def test_the_route_that_gets_the_requests_of_a_restricted_route_must_lift_it(project, address, name, successor):
+    routes = {successor: f"'{successor}:80,tls=internal'", address: f"'{address}:80,tls=internal,basic-auth=users'"}
+    await deploy_with_users(project, routed("web", *routes.values()))
+    assert f"`basic-auth` of route {address}" in await refusal(project, routed(name, f"'{successor}:80,tls=internal'"))
+    await deploy_with_users(project, routed(name, f"'{successor}:80,tls=internal,basic-auth=none'"))
+
+
+async def test_a_restricted_path_may_stay_or_go_with_its_own_service(project):
+    site, admin = routed("web", f"'{OPEN}'"), routed("admin", "'a.example/admin:80,tls=internal,basic-auth=users'")
+    await deploy_with_users(project, f"{site}, {admin}")
+    await deploy_with_users(project, site, flags="")
+    await deploy_with_users(project, site)
+
+
+async def test_a_secret_with_the_name_none_does_not_lift_the_login(project):
+    project.write("ann:$2y$05$" + "a" * 53, "users")
+    project.write(f"services: {{{routed('web', repr(f'{OPEN},basic-auth=none'))}}}\nsecrets: {{none: {{file: users}}}}")
+    await project.deploy()
+    assert project.specs["shop_web"].routes[0].basic_auth == "shop_none"
+
+
+def on_host(port="", route=LOGIN, image="web"):
+    return "{network_mode: host, " + web(port, route.replace(":80", ":3000"), image).removeprefix("{")
+
+
+@pytest.mark.parametrize("port", ["", "'8080:3000,allow=private'", "'127.0.0.1:8080:3000'"])
+async def test_a_container_on_the_hosts_network_needs_a_list_for_its_restricted_routes_port(project, port):
+    await deploy(project, on_host(port, OPEN))
+    output = await deploy(project, on_host(port), status=1)
+    assert "port 3000 would let anyone bypass" in output and "remove the port" not in output
+    edit = output.partition("in `ports` as `")[2].partition("`")[0]
+    await deploy(project, on_host(f"{edit}, {port}"))
+    assert (ports(project)[3000], issues(project)) == (PRIVATE, [])
+
+
+async def test_an_existing_container_on_the_hosts_network_stays_with_an_alert(project):
+    await deploy_before_finalization(project, on_host())
+    await deploy(project, on_host(image="web:2"))
+    assert "port" not in (await project.run("service rollback -d shop_web")).err
+    (issue,) = issues(project)
+    assert (ports(project), "route a.example on port 3000" in issue.summary) == ({}, True)
+    await project.run(issue.fix.partition("run `swarmpy ")[2].partition("`")[0].replace("update", "update -d"))
+    assert (ports(project), issues(project)) == ({3000: PRIVATE}, [])
+
+
+@pytest.mark.parametrize("earlier", ["", "{target: 3000, published: 3000, mode: host}"])
+async def test_a_rollback_keeps_the_port_of_a_container_on_the_hosts_network_closed(project, earlier):
+    await deploy(project, on_host(earlier, OPEN).replace("{", "{expose: [3000], ", 1))
+    await deploy(project, on_host("{target: 3000, published: 3000, mode: host, x-allow: [10.1.0.0/16]}", image="web:2"))
+    done = await project.run("service rollback -d shop_web")
+    assert (ports(project), issues(project)) == ({3000: ("10.1.0.0/16",)}, [])
+    assert "is not published" not in done.err
+    assert not validate_service(project.specs["shop_web"])
+
+
+@pytest.mark.parametrize(
+    ("entry", "expected"),
+    [
+        ("'8079-8081:79-81'", {8079: (), 8080: ("private",), 8081: ()}),
+        ("'8080-8081:80'", {8080: ("private",), 8081: ("private",)}),
+    ],
+)
+async def test_the_edit_for_a_twin_in_a_range_keeps_the_other_ports(project, entry, expected):
+    output = await deploy(project, web(entry), status=1)
+    edits = re.findall(r"in `ports` as `(.*?)` \(in addition to a range that includes the port\)", output)
+    await deploy(project, web(", ".join((entry, *edits))))
+    assert ports(project) == expected
 
 
 @pytest.mark.parametrize(
@@ -201,6 +351,7 @@ LONG_ROUTE = (
         ("include", LONG_ROUTE, "['a.example:80']", KEPT),
         ("override", LONG_ROUTE, "[{host: a.example, port: 80, allow: !reset []}]", KEPT[2:]),
         ("override", LONG_ROUTE, "['a.example:80,maintenance=false']", [*KEPT[:3], *KEPT[4:]]),
+        ("override", LONG_ROUTE, "['a.example:80,allow=any,forward-auth=none']", KEPT[2:4]),
         ("override", LONG_ROUTE, "!override ['a.example:80']", []),
     ],
 )
