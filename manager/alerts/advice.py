@@ -41,7 +41,7 @@ MAX_QUOTE_LENGTH: Final = 400
 """The maximum length of a status text that a cause quotes, in characters."""
 
 _PENDING_FIXES: Final[Mapping[str, str]] = {
-    Reason.SWARM_IS_DRILL: "leave {} stopped, or end the drill if this swarm is to replace the original",
+    Reason.SWARM_IS_DRILL: "leave {} stopped, or end the drill or the stack's isolation if it may reach the outside",
     Reason.WAITING_FOR_OTHER_COPY: "wait for the earlier copy of {} to stop, or confirm that its node is off",
     Reason.WAITING_FOR_VOLUME: "wait for the tasks that still use the data of {} to stop",
     Reason.INSUFFICIENT_RESOURCES: "lower the reservations of {}, or have an admin add a node",

@@ -7,11 +7,12 @@ from typing import Final
 import msgspec
 
 from swarmpy.errors import InvalidSpecError, not_found, precondition
+from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.api.acme_dns import check_dns_setting, verify_dns_setting
 from swarmpy.manager.api.routes import check_proxy_protocol
 from swarmpy.manager.ca.join_tokens import add_join_token
 from swarmpy.manager.certificates.dns_provider import DnsRunner, run_in_child
-from swarmpy.manager.policy.drill import end_drill
+from swarmpy.manager.policy.drill import end_drill, isolated_stacks, set_isolation
 from swarmpy.manager.policy.halt import accept_older_state, unaccepted_states, uncompared_nodes
 from swarmpy.manager.policy.update_policy import with_cluster_defaults
 from swarmpy.manager.store.interface import ApiStore
@@ -19,6 +20,7 @@ from swarmpy.manager.store.tables import CLUSTERS, SECRETS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import get_cluster
 from swarmpy.manager.volumes.newer_copies import check_all_compared
+from swarmpy.model.access.users import Role
 from swarmpy.model.cluster.cluster import Cluster, ClusterSpec, JoinTokens, NextRoot, RootCA
 from swarmpy.model.states import NodeRole
 from swarmpy.model.validate import validate_cluster_spec
@@ -61,7 +63,7 @@ class ClusterSettingsApi:
         self._run_dns = run_dns
 
     def get(self) -> Cluster:
-        """Return the cluster without its secrets."""
+        """Return the cluster without its secrets, and without the stacks that the caller may not see."""
         cluster = get_cluster(self._store.view())
         root, next_root = cluster.root_ca, cluster.root_ca.next
         if next_root is not None:
@@ -75,6 +77,7 @@ class ClusterSettingsApi:
             network_keys=(),
             unlock_key="",
             former_unlock_keys=(),
+            isolated_stacks=tuple(name for name in cluster.isolated_stacks if current_caller().may(Role.VIEWER, name)),
         )
 
     def tokens(self) -> JoinTokens:
@@ -140,6 +143,15 @@ class ClusterSettingsApi:
 
     async def end_drill(self, request_id: str) -> Cluster:
         await self._store.update(end_drill, request_id=request_id)
+        return self.get()
+
+    async def end_isolation(self, stack: str, request_id: str) -> Cluster:
+        def change(tx: Transaction) -> None:
+            if stack not in isolated_stacks(tx):
+                raise not_found(f"stack {stack} is not isolated: see `swarmpy stack ls`")
+            set_isolation(tx, stack, is_isolated=False)
+
+        await self._store.update(change, request_id=request_id)
         return self.get()
 
     async def add_join_token(self, sha256: str, role: NodeRole, *, ttl_s: float, uses: int, request_id: str) -> None:

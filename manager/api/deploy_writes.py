@@ -141,7 +141,7 @@ class DeployWriter:
         )
         if kind is DeployEventKind.ROLLED_BACK and old is not None:
             check_restorable(tx, spec, f"service {old.name}")
-            if deploy.restore is not None:
+            if deploy.restore is not None and not deploy.copied_stack:
                 mark_undone(tx, old.id)
             return restore_spec(tx, old, spec, now_s, sub_paths=_sub_paths(tx, deploy) if spec.routes else {}), []
         if kind is DeployEventKind.RECREATED:

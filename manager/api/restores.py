@@ -7,6 +7,8 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Any, Final
 
+from msgspec.structs import replace
+
 from swarmpy.api.v1 import restores_pb2 as pb
 from swarmpy.api.v1 import restores_pb2_grpc, transfers_pb2
 from swarmpy.errors import invalid, precondition
@@ -17,6 +19,7 @@ from swarmpy.manager.api.deploys import shown_deploy
 from swarmpy.manager.api.dump_checks import check_dumps_are_complete
 from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
+from swarmpy.manager.api.stack_copies import StackCopy
 from swarmpy.manager.api.stack_restores import StackRestore, by_hand, find_point
 from swarmpy.manager.backups import lost_data, restores
 from swarmpy.manager.backups.calls import BackupCalls
@@ -26,16 +29,17 @@ from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.store.interface import ApiStore
 from swarmpy.manager.store.tables import BACKUP_TARGETS, NODES
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, cluster_level
 from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.transfers.claims import affected_claims, affected_users
 from swarmpy.manager.volumes.transfers.destinations import Destinations
+from swarmpy.model import features
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.storage.backup import BackupPoint, RestoredBackup, saved_together
 from swarmpy.model.storage.backup_order import select_point
-from swarmpy.model.storage.restore_point import RestorePoint
+from swarmpy.model.storage.restore_point import RestorePoint, StackCopyPlan
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.rpc.convert import fill
@@ -108,6 +112,32 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         else:
             restore, transfers = prepare(self._store.view())
             fill(response.plan, restore.plan(transfers))
+        return response
+
+    async def CopyStack(self, request: pb.CopyStackRequest, context: Any) -> pb.CopyStackResponse:
+        if cluster_level(self._store.view()) <= features.LAST_LEVEL:  # COMPAT(0.11.0): 0.9.0 would drop the isolation
+            raise precondition("a stack's data can be copied once all managers are upgraded, and that is finalized")
+        match = partial(
+            StackCopy, source=request.source, target=request.target, isolates=not request.declines_isolation
+        )
+        names = sorted(set(match(self._store.view()).backup_names.values()))
+        chosen = await self._select_backups(pb.RestoreVolumesRequest(at=request.at), names)
+        backups, response = {backup.volume: backup for backup in chosen}, pb.CopyStackResponse()
+
+        def change(tx: Transaction) -> StackDeploy:
+            copy = match(tx)
+            planned = copy.checked_transfers(backups, force=request.force)
+            transfers = [replace(transfer, id=new_id(self._random_bytes)) for transfer in planned]
+            return copy.start(tx, new_id(self._random_bytes), transfers, current_caller(), self._clock.now())
+
+        if request.is_confirmed:
+            fill(
+                response.deploy, shown_deploy(await self._store.update(change, request_id=checked_request_id(request)))
+            )
+        else:
+            copy = match(self._store.view())
+            transfers = copy.checked_transfers(backups, force=request.force)
+            fill(response.plan, StackCopyPlan(transfers, tuple(copy.effects(backups))))
         return response
 
     async def _check_backups_exist(self, stack: str, point: RestorePoint) -> None:

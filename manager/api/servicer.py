@@ -132,6 +132,9 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
         if request.end_drill:
             cluster = await self._cluster.end_drill(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
+        if request.end_isolation:
+            cluster = await self._cluster.end_isolation(request.end_isolation, checked_request_id(request))
+            return pb.UpdateClusterResponse(cluster=_cluster_to_proto(cluster))
         if request.decline_mesh:
             await self._mesh.decline(checked_request_id(request))
             return pb.UpdateClusterResponse(cluster=_cluster_to_proto(self._cluster.get()))

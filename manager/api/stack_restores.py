@@ -45,7 +45,7 @@ def find_point(view: StoreView, stack: str) -> RestorePoint:
         return point
     if not stack_services(view, stack):
         raise not_found(f"nothing found in stack: {stack}")
-    if any(deploy.restore is not None for deploy in stack_deploys(view, stack)[:1]):
+    if any(deploy.restore is not None and not deploy.copied_stack for deploy in stack_deploys(view, stack)[:1]):
         raise precondition(f"stack {stack} was already rolled back with its data: see `swarmpy stack history {stack}`")
     raise precondition(f"no recent deploy of stack {stack} has made a backup: {by_hand(stack)}")
 

@@ -15,7 +15,7 @@ from swarmpy.manager.backups.reconnect import reconnecting
 from swarmpy.manager.backups.targets import unseal_access
 from swarmpy.manager.policy.quotes import masked_message
 from swarmpy.manager.store.store import Store
-from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, TASKS, VOLUME_TRANSFERS
+from swarmpy.manager.store.tables import BACKUP_TARGETS, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.volumes.users import is_away
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -53,7 +53,7 @@ class BackupSource:
     async def _stage(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-            is_renamed = volume != backup.volume and not transfer.restores_node_data
+            is_renamed = volume != backup.volume and not (transfer.restores_node_data or transfer.deploy_id)
             if is_renamed and volume in await self._calls.list_volumes(transfer.node_id):
                 raise precondition(f"node {transfer.node_name} already has a volume {volume}: choose another name")
             if backup.point.is_stream:
@@ -147,6 +147,9 @@ class BackupSource:
         spec = self._copy_service(transfer, loader_id, tx)
         commands = dump_commands(spec)
         assert commands is not None, "only a service with a restore command loads a dump"
+        deploy = tx.get(STACK_DEPLOYS, transfer.deploy_id)
+        if deploy is not None and deploy.copied_stack and commands.is_built_in:
+            commands = commands._replace(load=commands.load_as_copy)
         return commands, spec.update.monitor_s
 
     def _copy_service(self, transfer: VolumeTransfer, loader_id: str, tx: Transaction) -> ServiceSpec:

@@ -108,9 +108,8 @@ def _check_no_restore(view: StoreView, stack: str) -> None:
     """
     for deploy in stack_deploys(view, stack):
         if deploy.restore is not None and deploy.is_active and not all(entry.is_changed for entry in deploy.services):
-            raise precondition(
-                f"stack {stack} is being rolled back with its data: try again after `swarmpy stack wait {stack}`"
-            )
+            what = "getting another stack's data" if deploy.copied_stack else "being rolled back with its data"
+            raise precondition(f"stack {stack} is {what}: try again after `swarmpy stack wait {stack}`")
 
 
 def end_deploy(tx: Transaction, deploy: StackDeploy, now_s: float, *, has_failed: bool) -> None:

@@ -20,6 +20,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from swarmpy.compose.plan import RESTART_TIMEOUT_S
+from swarmpy.manager.deploys import copying
 from swarmpy.manager.deploys.applying import is_ready
 from swarmpy.manager.deploys.results import MAX_MESSAGE_LENGTH, finished
 from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events, with_run
@@ -42,6 +43,8 @@ def next_step(state: DeployState) -> Step:
     assert restore is not None
     rows = (state.view.get(VOLUME_TRANSFERS, transfer_id) for transfer_id in restore.transfers)
     transfers = [transfer for transfer in rows if transfer is not None]
+    if restore.source and (cause := next(copying.failures(state, restore), "")):
+        return failed(state, cause, has_swapped=restore.step is TransferStep.STARTING)
     if restore.step is TransferStep.COPYING:
         return _copy(state, restore, transfers)
     tasks = (task for service_id in restore.held for task in state.view.find(TASKS, "service_id", service_id))
@@ -55,11 +58,12 @@ def next_step(state: DeployState) -> Step:
         return _stop(state, restore, transfers, held)
     if restore.step is TransferStep.SWAPPING:
         return _swap(state, restore, transfers)
-    return _start(state) if state.pending else _await_results(state, transfers)
+    return _start(state, restore) if state.pending else _await_results(state, transfers)
 
 
 def failed(state: DeployState, cause: str, *, has_swapped: bool) -> StackDeploy:
-    repeat = f"Fix that, and repeat `swarmpy stack rollback --with-data {state.deploy.stack}`"
+    command = f"copy-data --from {source}" if (source := state.deploy.copied_stack) else "rollback --with-data"
+    repeat = f"Fix that, and repeat `swarmpy stack {command} {state.deploy.stack}`"
     effect = "it is half done, and the replaced data is kept" if has_swapped else "no data or image was changed"
     return finished(state.deploy, DeployResult.FAILED, f"{cause}; {effect}. {repeat}", state.now_s)
 
@@ -69,8 +73,8 @@ def _failure(state: DeployState, transfers: Sequence[VolumeTransfer]) -> Step | 
     broken = [transfer for transfer in transfers if transfer.error and not transfer.is_committed]
     if not broken:
         return None
-    copying = [transfer for transfer in transfers if transfer.step is TransferStep.COPYING]
-    if others := [transfer.id for transfer in copying if not transfer.is_canceled]:
+    unstopped = [transfer for transfer in transfers if transfer.step is TransferStep.COPYING]
+    if others := [transfer.id for transfer in unstopped if not transfer.is_canceled]:
         return partial(_cancel, state.deploy, others)
     if not all(transfer.has_ended or transfer.is_committed for transfer in transfers):
         return state.waiting("waits for its restores to end, since one has failed")
@@ -99,7 +103,8 @@ def _copy(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTr
         return ended
     if unstaged := [transfer for transfer in transfers if not transfer.is_staged]:
         return _waiting(state, unstaged[0])
-    return _enter(state, restore, TransferStep.STOPPING)
+    stopping = _enter(state, restore, TransferStep.STOPPING)
+    return partial(copying.hold_stack, stopping, restore) if restore.source else stopping
 
 
 def _stop(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTransfer], held: Sequence[Task]) -> Step:
@@ -111,7 +116,7 @@ def _stop(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTr
 
 
 def _stop_tasks(deploy: StackDeploy, task_ids: Sequence[str], tx: Transaction) -> StackDeploy:
-    reason = f"stopped for the rollback of stack {deploy.stack} with its data"
+    reason = f"stopped while the data of stack {deploy.stack} is replaced"
     for task in filter(None, (tx.get(TASKS, task_id) for task_id in task_ids)):
         if task.is_wanted and not tx.is_full:  # if the transaction is full, the next pass stops the rest
             tx.update(TASKS, replace(task, desired_state=TaskState.SHUTDOWN, desired_reason=reason))
@@ -126,7 +131,7 @@ def _swap(state: DeployState, restore: DataRestore, transfers: Sequence[VolumeTr
     return _enter(state, restore, TransferStep.STARTING)
 
 
-def _start(state: DeployState) -> Step:
+def _start(state: DeployState, restore: DataRestore) -> Step:
     """Restore the next service whose dependencies have started.
 
     A service whose write was refused comes last, since another service may still hold the port that it needs.
@@ -141,8 +146,10 @@ def _start(state: DeployState) -> Step:
         if (removed := state.staged[name].before) is not None:
             return Write(DeployEvent(DeployEventKind.RECREATED, name), removed)
         return failed(state, f"{name} was removed", has_swapped=True)
-    spec = with_current_scale(state.desired(name).spec, service)
-    if not spec.mode.kind.is_job:
+    if restore.source and (migration := copying.migrate(state, restore, service)) is not None:
+        return migration
+    spec = service.spec if restore.source else with_current_scale(state.desired(name).spec, service)
+    if restore.source or not spec.mode.kind.is_job:
         spec = replace(spec, task=replace(spec.task, force_update=service.spec.task.force_update + 1))
     return Write(DeployEvent(DeployEventKind.ROLLED_BACK, name, service.id), spec)
 
@@ -156,7 +163,8 @@ def _await_results(state: DeployState, transfers: Sequence[VolumeTransfer]) -> S
     results = {entry.name: state.judge(entry.name) for entry in state.deploy.services}
     for verdict in results.values():
         if verdict.result not in (DeployResult.SUCCEEDED, DeployResult.IN_PROGRESS):
-            message = f"the earlier data and images are back, but not all services work: {verdict.message}"
+            done = "the data is copied" if state.deploy.copied_stack else "the earlier data and images are back"
+            message = f"{done}, but not all services work: {verdict.message}"
             return finished(state.deploy, DeployResult.FAILED, message, state.now_s)
     if unfinished := [name for name, verdict in results.items() if verdict.result is DeployResult.IN_PROGRESS]:
         return state.waiting(f"waits for {unfinished[0]}")

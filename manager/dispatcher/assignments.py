@@ -21,7 +21,7 @@ from swarmpy.api.v1 import types_pb2
 from swarmpy.manager.dispatcher.returns import may_keep_serving
 from swarmpy.manager.policy.check_context import check_context
 from swarmpy.manager.policy.deployers import has_deployer
-from swarmpy.manager.policy.drill import is_drill
+from swarmpy.manager.policy.drill import is_confined
 from swarmpy.manager.policy.expected_ports import with_expected_ports
 from swarmpy.manager.policy.health import health_policy
 from swarmpy.manager.policy.port_moves import PortAliases, aliases_by_version
@@ -258,7 +258,7 @@ class AssignmentTracker:
                 fill(assigned.required_copies[name], copy)
         assigned.reports_image_volumes = version is not None and gets_image_volumes(view, version)
         assigned.keeps_logs_and_caches = has_data_rules(view)  # COMPAT(0.11.0)
-        assigned.is_confined = is_drill(view)
+        assigned.is_confined = is_confined(view, view.get(SERVICE_VERSIONS, task.service_version_id))
         # A hook's task runs at the same time as its replica, so it must not get the replica's hostname.
         if task.hostname and version is not None and not is_hook_job(version.name):
             assigned.hostname = task.hostname

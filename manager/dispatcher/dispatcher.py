@@ -26,6 +26,7 @@ from swarmpy.manager.dispatcher.reconnects import ReconnectTracker
 from swarmpy.manager.dispatcher.returns import ReturnTracker
 from swarmpy.manager.dispatcher.session import WorkerSession, cluster_key_fields, role_and_member_id
 from swarmpy.manager.dispatcher.statuses import TaskStatusWriter
+from swarmpy.manager.policy.drill import changes_confinement
 from swarmpy.manager.policy.halt import current_mark, halted_error, is_halted
 from swarmpy.manager.policy.health import tasks_with_new_health_policy
 from swarmpy.manager.policy.probation import excused_tasks
@@ -432,7 +433,7 @@ class Dispatcher:
             if before is not None and after is not None and before.spec != after.spec:
                 for session in self._sessions.values():
                     session.wake()
-            if before is not None and after is not None and before.is_drill != after.is_drill:
+            if before is not None and after is not None and changes_confinement(before, after):
                 for session in self._sessions.values():
                     for task in self.view.find(TASKS, "node_id", session.node_id):
                         self._rate_limiter.mark_dirty(session, task.id)

@@ -33,15 +33,22 @@ def is_running(service: Service) -> bool:
 def is_due(service: Service) -> bool:
     """Return whether the current version waits for a hook that has not been started."""
     has_hook = service.spec.release.before_update is not None
-    return has_hook and rollout_stage(service) is RolloutStage.HOOK and service.hook_state is HookState.PENDING
+    is_awaited = rollout_stage(service) is RolloutStage.HOOK or _is_requested(service)
+    return has_hook and is_awaited and service.hook_state is HookState.PENDING
+
+
+def _is_requested(service: Service) -> bool:
+    """Return whether a copy of another stack's data has requested the hook, outside any rollout."""
+    return service.hook_run == HookRun(service.spec_version)
 
 
 def can_start(view: StoreView, service: Service, now_s: float, jumped_at: float = 0.0) -> bool:
     """Return whether to start the hook now. A hook waits for the previous hook, so migrations never overlap."""
-    if not is_due(service) or is_running(service) or service.update_status.state in PAUSED:
+    if not is_due(service) or is_running(service):
         return False
-    # A pause or abort was requested, but the orchestrator has not carried it out yet.
-    if requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT):
+    # A pause or abort may have been requested, but not carried out by the orchestrator yet.
+    is_stopping = requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT)
+    if (is_stopping or service.update_status.state in PAUSED) and not _is_requested(service):
         return False
     if service.hook_run is None or (job := view.get(SERVICES, service.hook_run.job_id)) is None:
         return True

@@ -17,7 +17,7 @@ def deploy_operations(view: StoreView) -> Iterator[Operation]:
         if deploy.run is None or not (deploy.is_active or deploy.is_staging):
             continue
         operation_id = f"{OperationKind.DEPLOY}/{deploy.stack}/{deploy.number}"
-        is_undoing = deploy.run.phase > DeployPhase.APPLYING
+        is_undoing = deploy.run.phase > DeployPhase.APPLYING and not deploy.copied_stack
         problem = "it is being undone already; a new deploy would supersede it" if is_undoing else ""
         if deploy.restore is not None:
             problem = "it has stopped the services, to swap their data" if holds_tasks(deploy) else ""

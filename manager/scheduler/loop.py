@@ -102,8 +102,8 @@ def _held_by_drill(
     view: StoreView, requirements: NodeRequirements, tasks: Sequence[Task]
 ) -> dict[PendingReason, list[str]]:
     held: dict[PendingReason, list[str]] = {}
-    for task in tasks if drill.is_drill(view) else ():
-        if message := drill.waiting_message(view, task, requirements.version.task):
+    for task in tasks if drill.is_confined(view, requirements.version) else ():
+        if message := drill.waiting_message(view, task, requirements.version):
             held.setdefault(PendingReason(message, (Reason.SWARM_IS_DRILL,)), []).append(task.id)
     return held
 
@@ -252,7 +252,8 @@ class Scheduler:
         self._capacity_freed |= any(transfer.holds_tasks or transfer.stopped for transfer in transfers)
         deploys = (change.before for change in commit.changes_to(STACK_DEPLOYS) if change.before)
         self._capacity_freed |= any(holds_tasks(deploy) for deploy in deploys)
-        if any(change.before and change.before.is_drill for change in commit.changes_to(CLUSTERS)):
+        clusters = commit.changes_to(CLUSTERS)
+        if any(row.before and row.after and drill.changes_confinement(row.before, row.after) for row in clusters):
             self._requirements.clear()
             self._capacity_freed = True
         # A paused update will free no capacity, so tasks that were waiting for that capacity must be placed again.

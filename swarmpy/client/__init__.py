@@ -214,6 +214,7 @@ if TYPE_CHECKING:
     from swarmpy.model.storage.backup_target import TargetAccess as TargetAccess
     from swarmpy.model.storage.backup_target import TargetCredentials as TargetCredentials
     from swarmpy.model.storage.host_paths import PathLocations as PathLocations
+    from swarmpy.model.storage.restore_point import StackCopyPlan as StackCopyPlan
     from swarmpy.model.storage.restore_point import StackRestorePlan as StackRestorePlan
     from swarmpy.model.storage.unsaved_files import UnsavedDatabase as UnsavedDatabase
     from swarmpy.model.storage.volume import LocalVolume as LocalVolume
@@ -284,7 +285,7 @@ _EXPORTS_BY_MODULE: Final = {
     "swarmpy.model.cluster.node_info": "NodeInfo",
     "swarmpy.model.reports.operation": "Operation OperationKind",
     "swarmpy.model.networking.ping": "PingResult PingStatus",
-    "swarmpy.model.storage.restore_point": "StackRestorePlan",
+    "swarmpy.model.storage.restore_point": "StackCopyPlan StackRestorePlan",
     "swarmpy.model.reports.results": "Change ClusterInfo ConsensusMember RootCertificate",
     "swarmpy.model.spec.rollout": "RolloutPolicy UpdateHook",
     "swarmpy.model.workload.rollout_status": "RolloutAction",

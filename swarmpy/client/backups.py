@@ -28,7 +28,7 @@ from swarmpy.model.storage.backup_target import (
     TargetCredentials,
     check_credentials,
 )
-from swarmpy.model.storage.restore_point import StackRestorePlan
+from swarmpy.model.storage.restore_point import StackCopyPlan, StackRestorePlan
 from swarmpy.model.storage.volume_transfer import TransferPlan, VolumeTransfer
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import new_recovery_key, repository_access
@@ -289,6 +289,31 @@ class Backups:
         )
         response = await self._call(self._restores.RestoreStack, request, TARGET_TIMEOUT_S)
         return from_proto(response.deploy, StackDeploy)
+
+    async def plan_stack_copy(
+        self, source: str, target: str, *, at: float = 0.0, isolate: bool = True, force: bool = False
+    ) -> StackCopyPlan:
+        """Return what `copy_stack` would do with the latest backups, or with the last ones before the Unix time `at`.
+
+        Args:
+            isolate: the target then reaches nothing outside the swarm.
+            force: copy even if the two stacks seem to be swapped.
+        """
+        request = restores_pb2.CopyStackRequest(
+            source=source, target=target, at=at, declines_isolation=not isolate, force=force
+        )
+        return from_proto((await self._call(self._restores.CopyStack, request, TARGET_TIMEOUT_S)).plan, StackCopyPlan)
+
+    async def copy_stack(
+        self, source: str, target: str, plan: StackCopyPlan, *, isolate: bool = True, force: bool = False
+    ) -> StackDeploy:
+        """Start replacing a stack's data with another stack's backups. See `client.deploys.follow`."""
+        at = max(backup.point.created_at for transfer in plan.transfers for backup in transfer.backups)
+        request = restores_pb2.CopyStackRequest(
+            source=source, target=target, at=at, declines_isolation=not isolate, force=force, is_confirmed=True
+        )
+        request.request_id = self._call.request_id()
+        return from_proto((await self._call(self._restores.CopyStack, request, TARGET_TIMEOUT_S)).deploy, StackDeploy)
 
     async def lost_data(self) -> Sequence[LostData]:
         """Return the volumes and directories that replicas have on nodes that are down or removed."""

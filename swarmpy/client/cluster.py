@@ -84,6 +84,11 @@ class ClusterCalls:
         request = pb.UpdateClusterRequest(request_id=self._call.request_id(), end_drill=True)
         return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
 
+    async def end_isolation(self, stack: str, *, timeout_s: float | None = None) -> Cluster:
+        """Let a stack that has got another stack's data reach the outside again."""
+        request = pb.UpdateClusterRequest(request_id=self._call.request_id(), end_isolation=stack)
+        return from_proto((await self._call(self._stub.UpdateCluster, request, timeout_s)).cluster, Cluster)
+
     async def check_mesh(self, spec: MeshSpec, *, force: bool = False, timeout_s: float | None = None) -> MeshImpact:
         """Return what `convert_to_mesh` would interrupt, or raise the error with which it would refuse."""
         request = pb.GetMeshImpactRequest(force=force)

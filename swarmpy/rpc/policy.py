@@ -192,6 +192,7 @@ _SERVICES: Final[Mapping[str, Mapping[str, Policy]]] = {
     "Restores": {
         "PlanRestore RestoreVolumes FindLostData AdoptData": Policy(Runs.LEADER, Role.ADMIN, "restore volumes"),
         "RestoreStack": Policy(Runs.LEADER, Role.ADMIN, "roll back a stack with its data"),
+        "CopyStack": Policy(Runs.LEADER, Role.ADMIN, "copy a stack's data"),
     },
     "Transfers": {
         "AdoptVolumes": Policy(Runs.LEADER, Role.ADMIN, "adopt volumes"),

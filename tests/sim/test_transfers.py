@@ -86,14 +86,15 @@ class World(Shop):
         await self.until(lambda: self.cluster.node(node).state is NodeState.DOWN)
 
 
-def scenario(test, world_type=World, new_random_bytes=lambda: None):
+def scenario(test, world_type=World, new_random_bytes=lambda: None, has_shop=True):
     async def run(**parameters) -> None:
         model = Model()
         observer = TaskObserver(model)
         async with simulated_cluster(observer, new_random_bytes()) as cluster:
             observer.cluster = cluster
-            await Operations(cluster, model, random.Random(0)).create_stack()
-            await cluster.wait(10)
+            if has_shop:
+                await Operations(cluster, model, random.Random(0)).create_stack()
+                await cluster.wait(10)
             await test(world_type(cluster, model), **parameters)
             assert not model.violations
 

@@ -58,7 +58,7 @@ def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
     if transfer.deploy_id and transfer.step is not TransferStep.SWAPPING:
         rollback = view.get(STACK_DEPLOYS, transfer.deploy_id)
         if rollback is None or not rollback.is_active:
-            return "the rollback of its stack has ended"
+            return "the restore of its stack has ended"
     if transfer.is_committed or (transfer.step is TransferStep.SWAPPING and transfer.is_in_place):
         return ""
     if node.spec.availability is not Availability.ACTIVE and not transfer.is_in_place:
@@ -85,7 +85,7 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
     if transfer.deploy_id:
         rollbacks = [deploy for deploy in holding_deploys(view) if deploy.id == transfer.deploy_id]
         if not any(deploy.restore and deploy.restore.step is TransferStep.SWAPPING for deploy in rollbacks):
-            return "waits for the rollback of its stack"
+            return "waits for the restore of its stack"
         users = [user for user in users if not is_held(rollbacks, user.task)]
     if transfer.kind is TransferKind.MOVE:
         # A job from `service run` that has no node yet is tied to the old node, where it would find no data after the

@@ -211,6 +211,7 @@ class UpdateClusterRequest(_message.Message):
     END_DRILL_FIELD_NUMBER: _builtins.int
     FORCE_FIELD_NUMBER: _builtins.int
     DECLINE_MESH_FIELD_NUMBER: _builtins.int
+    END_ISOLATION_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     version: _builtins.int
     """the cluster version that was read; a mismatch fails with OUT_OF_SEQUENCE"""
@@ -222,6 +223,8 @@ class UpdateClusterRequest(_message.Message):
     """with `accept_older_state`: even if some nodes' data could not be compared"""
     decline_mesh: _builtins.bool
     """do without the mesh, and turn it off if it is on; `version` and `spec` are ignored"""
+    end_isolation: _builtins.str
+    """let this stack reach the outside again; `version` and `spec` are ignored"""
     @_builtins.property
     def spec(self) -> _types_pb2.ClusterSpec: ...
     def __init__(
@@ -234,10 +237,11 @@ class UpdateClusterRequest(_message.Message):
         end_drill: _builtins.bool = ...,
         force: _builtins.bool = ...,
         decline_mesh: _builtins.bool = ...,
+        end_isolation: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "decline_mesh", b"decline_mesh", "end_drill", b"end_drill", "force", b"force", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["accept_older_state", b"accept_older_state", "decline_mesh", b"decline_mesh", "end_drill", b"end_drill", "end_isolation", b"end_isolation", "force", b"force", "request_id", b"request_id", "spec", b"spec", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -534,22 +534,32 @@ class DataRestore(_message.Message):
     TRANSFERS_FIELD_NUMBER: _builtins.int
     HELD_FIELD_NUMBER: _builtins.int
     STEP_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    ISOLATES_FIELD_NUMBER: _builtins.int
+    MIGRATED_FIELD_NUMBER: _builtins.int
     step: _builtins.str
     """empty: copying"""
+    source: _builtins.str
+    isolates: _builtins.bool
     @_builtins.property
     def transfers(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def held(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    @_builtins.property
+    def migrated(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
         transfers: _abc.Iterable[_builtins.str] | None = ...,
         held: _abc.Iterable[_builtins.str] | None = ...,
         step: _builtins.str = ...,
+        source: _builtins.str = ...,
+        isolates: _builtins.bool = ...,
+        migrated: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["held", b"held", "step", b"step", "transfers", b"transfers"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["held", b"held", "isolates", b"isolates", "migrated", b"migrated", "source", b"source", "step", b"step", "transfers", b"transfers"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

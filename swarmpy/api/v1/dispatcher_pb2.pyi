@@ -1158,7 +1158,7 @@ class AssignedTask(_message.Message):
     first_start_s: _builtins.float
     """how long a first start on new data may take; 0 if it is a start like any other"""
     is_confined: _builtins.bool
-    """the swarm is a drill, so the task must reach nothing outside it"""
+    """it is in a drill or an isolated stack, so it must reach nothing outside the swarm"""
     accepts_data: _builtins.bool
     """a user has accepted the task's half initialized volumes"""
     @_builtins.property

@@ -27,7 +27,7 @@ from swarmpy.api.v1 import deploys_pb2 as swarmpy_dot_api_dot_v1_dot_deploys__pb
 from swarmpy.api.v1 import transfers_pb2 as swarmpy_dot_api_dot_v1_dot_transfers__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dswarmpy/api/v1/restores.proto\x12\x0eswarmpy.api.v1\x1a\x1cswarmpy/api/v1/backups.proto\x1a\x1cswarmpy/api/v1/deploys.proto\x1a\x1eswarmpy/api/v1/transfers.proto\"\xbb\x01\n\x15RestoreVolumesRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\n\n\x02\x61t\x18\x03 \x01(\x01\x12\x0e\n\x06\x62\x61\x63kup\x18\x04 \x01(\t\x12\x0c\n\x04node\x18\x05 \x01(\t\x12\x10\n\x08new_name\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x31\n\x0cpath_restore\x18\x14 \x01(\x0b\x32\x1b.swarmpy.api.v1.PathRestore\"j\n\x13PlanRestoreResponse\x12\x30\n\x08transfer\x18\x01 \x01(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12\x0f\n\x07missing\x18\x03 \x03(\t\"\xcf\x01\n\x10StackRestorePlan\x12+\n\x05point\x18\x01 \x01(\x0b\x32\x1c.swarmpy.api.v1.RestorePoint\x12<\n\x06images\x18\x02 \x03(\x0b\x32,.swarmpy.api.v1.StackRestorePlan.ImagesEntry\x12\x0f\n\x07stopped\x18\x03 \x03(\t\x12\x10\n\x08warnings\x18\x04 \x03(\t\x1a-\n\x0bImagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"^\n\x13RestoreStackRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x15\n\rdeploy_number\x18\x04 \x01(\x03\"s\n\x14RestoreStackResponse\x12.\n\x04plan\x18\x01 \x01(\x0b\x32 .swarmpy.api.v1.StackRestorePlan\x12+\n\x06\x64\x65ploy\x18\x02 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"\xa0\x01\n\x08LostData\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\t\x12\x13\n\x0bold_node_id\x18\x03 \x01(\t\x12\x15\n\rold_node_name\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x11\n\tnode_name\x18\x06 \x01(\t\x12\x13\n\x0bhas_backups\x18\x07 \x01(\x08\x12\x0e\n\x06\x62\x61\x63kup\x18\n \x01(\t\"\x15\n\x13\x46indLostDataRequest\">\n\x14\x46indLostDataResponse\x12&\n\x04lost\x18\x01 \x03(\x0b\x32\x18.swarmpy.api.v1.LostData\"7\n\x10\x41\x64optDataRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\"\x13\n\x11\x41\x64optDataResponse2\xc8\x03\n\x08Restores\x12Y\n\x0eRestoreVolumes\x12%.swarmpy.api.v1.RestoreVolumesRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0bPlanRestore\x12%.swarmpy.api.v1.RestoreVolumesRequest\x1a#.swarmpy.api.v1.PlanRestoreResponse\x12Y\n\x0cRestoreStack\x12#.swarmpy.api.v1.RestoreStackRequest\x1a$.swarmpy.api.v1.RestoreStackResponse\x12Y\n\x0c\x46indLostData\x12#.swarmpy.api.v1.FindLostDataRequest\x1a$.swarmpy.api.v1.FindLostDataResponse\x12P\n\tAdoptData\x12 .swarmpy.api.v1.AdoptDataRequest\x1a!.swarmpy.api.v1.AdoptDataResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1dswarmpy/api/v1/restores.proto\x12\x0eswarmpy.api.v1\x1a\x1cswarmpy/api/v1/backups.proto\x1a\x1cswarmpy/api/v1/deploys.proto\x1a\x1eswarmpy/api/v1/transfers.proto\"\xbb\x01\n\x15RestoreVolumesRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07volumes\x18\x02 \x03(\t\x12\n\n\x02\x61t\x18\x03 \x01(\x01\x12\x0e\n\x06\x62\x61\x63kup\x18\x04 \x01(\t\x12\x0c\n\x04node\x18\x05 \x01(\t\x12\x10\n\x08new_name\x18\x06 \x01(\t\x12\x0e\n\x06target\x18\x07 \x01(\t\x12\x31\n\x0cpath_restore\x18\x14 \x01(\x0b\x32\x1b.swarmpy.api.v1.PathRestore\"j\n\x13PlanRestoreResponse\x12\x30\n\x08transfer\x18\x01 \x01(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\x12\x10\n\x08replicas\x18\x02 \x03(\t\x12\x0f\n\x07missing\x18\x03 \x03(\t\"\xcf\x01\n\x10StackRestorePlan\x12+\n\x05point\x18\x01 \x01(\x0b\x32\x1c.swarmpy.api.v1.RestorePoint\x12<\n\x06images\x18\x02 \x03(\x0b\x32,.swarmpy.api.v1.StackRestorePlan.ImagesEntry\x12\x0f\n\x07stopped\x18\x03 \x03(\t\x12\x10\n\x08warnings\x18\x04 \x03(\t\x1a-\n\x0bImagesEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01\"^\n\x13RestoreStackRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\r\n\x05stack\x18\x02 \x01(\t\x12\r\n\x05\x66orce\x18\x03 \x01(\x08\x12\x15\n\rdeploy_number\x18\x04 \x01(\x03\"s\n\x14RestoreStackResponse\x12.\n\x04plan\x18\x01 \x01(\x0b\x32 .swarmpy.api.v1.StackRestorePlan\x12+\n\x06\x64\x65ploy\x18\x02 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"S\n\rStackCopyPlan\x12\x31\n\ttransfers\x18\x01 \x03(\x0b\x32\x1e.swarmpy.api.v1.VolumeTransfer\x12\x0f\n\x07\x65\x66\x66\x65\x63ts\x18\x02 \x03(\t\"\x93\x01\n\x10\x43opyStackRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0e\n\x06source\x18\x02 \x01(\t\x12\x0e\n\x06target\x18\x03 \x01(\t\x12\n\n\x02\x61t\x18\x04 \x01(\x01\x12\x1a\n\x12\x64\x65\x63lines_isolation\x18\x05 \x01(\x08\x12\r\n\x05\x66orce\x18\x06 \x01(\x08\x12\x14\n\x0cis_confirmed\x18\x07 \x01(\x08\"m\n\x11\x43opyStackResponse\x12+\n\x04plan\x18\x01 \x01(\x0b\x32\x1d.swarmpy.api.v1.StackCopyPlan\x12+\n\x06\x64\x65ploy\x18\x02 \x01(\x0b\x32\x1b.swarmpy.api.v1.StackDeploy\"\xa0\x01\n\x08LostData\x12\x0e\n\x06source\x18\x01 \x01(\t\x12\x0f\n\x07replica\x18\x02 \x01(\t\x12\x13\n\x0bold_node_id\x18\x03 \x01(\t\x12\x15\n\rold_node_name\x18\x04 \x01(\t\x12\x0f\n\x07node_id\x18\x05 \x01(\t\x12\x11\n\tnode_name\x18\x06 \x01(\t\x12\x13\n\x0bhas_backups\x18\x07 \x01(\x08\x12\x0e\n\x06\x62\x61\x63kup\x18\n \x01(\t\"\x15\n\x13\x46indLostDataRequest\">\n\x14\x46indLostDataResponse\x12&\n\x04lost\x18\x01 \x03(\x0b\x32\x18.swarmpy.api.v1.LostData\"7\n\x10\x41\x64optDataRequest\x12\x12\n\nrequest_id\x18\x01 \x01(\t\x12\x0f\n\x07node_id\x18\x02 \x01(\t\"\x13\n\x11\x41\x64optDataResponse2\x9a\x04\n\x08Restores\x12Y\n\x0eRestoreVolumes\x12%.swarmpy.api.v1.RestoreVolumesRequest\x1a .swarmpy.api.v1.TransferResponse\x12Y\n\x0bPlanRestore\x12%.swarmpy.api.v1.RestoreVolumesRequest\x1a#.swarmpy.api.v1.PlanRestoreResponse\x12Y\n\x0cRestoreStack\x12#.swarmpy.api.v1.RestoreStackRequest\x1a$.swarmpy.api.v1.RestoreStackResponse\x12P\n\tCopyStack\x12 .swarmpy.api.v1.CopyStackRequest\x1a!.swarmpy.api.v1.CopyStackResponse\x12Y\n\x0c\x46indLostData\x12#.swarmpy.api.v1.FindLostDataRequest\x1a$.swarmpy.api.v1.FindLostDataResponse\x12P\n\tAdoptData\x12 .swarmpy.api.v1.AdoptDataRequest\x1a!.swarmpy.api.v1.AdoptDataResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -48,16 +48,22 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_RESTORESTACKREQUEST']._serialized_end=743
   _globals['_RESTORESTACKRESPONSE']._serialized_start=745
   _globals['_RESTORESTACKRESPONSE']._serialized_end=860
-  _globals['_LOSTDATA']._serialized_start=863
-  _globals['_LOSTDATA']._serialized_end=1023
-  _globals['_FINDLOSTDATAREQUEST']._serialized_start=1025
-  _globals['_FINDLOSTDATAREQUEST']._serialized_end=1046
-  _globals['_FINDLOSTDATARESPONSE']._serialized_start=1048
-  _globals['_FINDLOSTDATARESPONSE']._serialized_end=1110
-  _globals['_ADOPTDATAREQUEST']._serialized_start=1112
-  _globals['_ADOPTDATAREQUEST']._serialized_end=1167
-  _globals['_ADOPTDATARESPONSE']._serialized_start=1169
-  _globals['_ADOPTDATARESPONSE']._serialized_end=1188
-  _globals['_RESTORES']._serialized_start=1191
-  _globals['_RESTORES']._serialized_end=1647
+  _globals['_STACKCOPYPLAN']._serialized_start=862
+  _globals['_STACKCOPYPLAN']._serialized_end=945
+  _globals['_COPYSTACKREQUEST']._serialized_start=948
+  _globals['_COPYSTACKREQUEST']._serialized_end=1095
+  _globals['_COPYSTACKRESPONSE']._serialized_start=1097
+  _globals['_COPYSTACKRESPONSE']._serialized_end=1206
+  _globals['_LOSTDATA']._serialized_start=1209
+  _globals['_LOSTDATA']._serialized_end=1369
+  _globals['_FINDLOSTDATAREQUEST']._serialized_start=1371
+  _globals['_FINDLOSTDATAREQUEST']._serialized_end=1392
+  _globals['_FINDLOSTDATARESPONSE']._serialized_start=1394
+  _globals['_FINDLOSTDATARESPONSE']._serialized_end=1456
+  _globals['_ADOPTDATAREQUEST']._serialized_start=1458
+  _globals['_ADOPTDATAREQUEST']._serialized_end=1513
+  _globals['_ADOPTDATARESPONSE']._serialized_start=1515
+  _globals['_ADOPTDATARESPONSE']._serialized_end=1534
+  _globals['_RESTORES']._serialized_start=1537
+  _globals['_RESTORES']._serialized_end=2075
 # @@protoc_insertion_point(module_scope)

@@ -209,6 +209,94 @@ class RestoreStackResponse(_message.Message):
 Global___RestoreStackResponse: _TypeAlias = RestoreStackResponse  # noqa: Y015
 
 @_typing.final
+class StackCopyPlan(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TRANSFERS_FIELD_NUMBER: _builtins.int
+    EFFECTS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def transfers(self) -> _containers.RepeatedCompositeFieldContainer[_transfers_pb2.VolumeTransfer]: ...
+    @_builtins.property
+    def effects(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
+    def __init__(
+        self,
+        *,
+        transfers: _abc.Iterable[_transfers_pb2.VolumeTransfer] | None = ...,
+        effects: _abc.Iterable[_builtins.str] | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["effects", b"effects", "transfers", b"transfers"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___StackCopyPlan: _TypeAlias = StackCopyPlan  # noqa: Y015
+
+@_typing.final
+class CopyStackRequest(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    REQUEST_ID_FIELD_NUMBER: _builtins.int
+    SOURCE_FIELD_NUMBER: _builtins.int
+    TARGET_FIELD_NUMBER: _builtins.int
+    AT_FIELD_NUMBER: _builtins.int
+    DECLINES_ISOLATION_FIELD_NUMBER: _builtins.int
+    FORCE_FIELD_NUMBER: _builtins.int
+    IS_CONFIRMED_FIELD_NUMBER: _builtins.int
+    request_id: _builtins.str
+    source: _builtins.str
+    target: _builtins.str
+    at: _builtins.float
+    """Unix time; 0: the latest backups"""
+    declines_isolation: _builtins.bool
+    force: _builtins.bool
+    """even if the stacks seem to be swapped"""
+    is_confirmed: _builtins.bool
+    """false: only return the plan"""
+    def __init__(
+        self,
+        *,
+        request_id: _builtins.str = ...,
+        source: _builtins.str = ...,
+        target: _builtins.str = ...,
+        at: _builtins.float = ...,
+        declines_isolation: _builtins.bool = ...,
+        force: _builtins.bool = ...,
+        is_confirmed: _builtins.bool = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["at", b"at", "declines_isolation", b"declines_isolation", "force", b"force", "is_confirmed", b"is_confirmed", "request_id", b"request_id", "source", b"source", "target", b"target"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyStackRequest: _TypeAlias = CopyStackRequest  # noqa: Y015
+
+@_typing.final
+class CopyStackResponse(_message.Message):
+    DESCRIPTOR: _descriptor.Descriptor
+
+    PLAN_FIELD_NUMBER: _builtins.int
+    DEPLOY_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def plan(self) -> Global___StackCopyPlan: ...
+    @_builtins.property
+    def deploy(self) -> _deploys_pb2.StackDeploy: ...
+    def __init__(
+        self,
+        *,
+        plan: Global___StackCopyPlan | None = ...,
+        deploy: _deploys_pb2.StackDeploy | None = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy", "plan", b"plan"]  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["deploy", b"deploy", "plan", b"plan"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___CopyStackResponse: _TypeAlias = CopyStackResponse  # noqa: Y015
+
+@_typing.final
 class LostData(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

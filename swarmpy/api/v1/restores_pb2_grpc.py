@@ -51,6 +51,11 @@ class RestoresStub:
                 request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.SerializeToString,
                 response_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.FromString,
                 _registered_method=True)
+        self.CopyStack = channel.unary_unary(
+                '/swarmpy.api.v1.Restores/CopyStack',
+                request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackRequest.SerializeToString,
+                response_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackResponse.FromString,
+                _registered_method=True)
         self.FindLostData = channel.unary_unary(
                 '/swarmpy.api.v1.Restores/FindLostData',
                 request_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.FindLostDataRequest.SerializeToString,
@@ -89,6 +94,13 @@ class RestoresServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def CopyStack(self, request, context):
+        """Replaces a stack's data with the backups of another stack. The leader carries that out as a deploy.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def FindLostData(self, request, context):
         """Returns the data that replicas have on nodes that are down or removed.
         """
@@ -120,6 +132,11 @@ def add_RestoresServicer_to_server(servicer, server):
                     servicer.RestoreStack,
                     request_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.FromString,
                     response_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.SerializeToString,
+            ),
+            'CopyStack': grpc.unary_unary_rpc_method_handler(
+                    servicer.CopyStack,
+                    request_deserializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackRequest.FromString,
+                    response_serializer=swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackResponse.SerializeToString,
             ),
             'FindLostData': grpc.unary_unary_rpc_method_handler(
                     servicer.FindLostData,
@@ -214,6 +231,33 @@ class Restores:
             '/swarmpy.api.v1.Restores/RestoreStack',
             swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackRequest.SerializeToString,
             swarmpy_dot_api_dot_v1_dot_restores__pb2.RestoreStackResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def CopyStack(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarmpy.api.v1.Restores/CopyStack',
+            swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackRequest.SerializeToString,
+            swarmpy_dot_api_dot_v1_dot_restores__pb2.CopyStackResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -42,6 +42,8 @@ class RestoresStub:
     """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
     as a deploy.
     """
+    CopyStack: _grpc.UnaryUnaryMultiCallable[_restores_pb2.CopyStackRequest, _restores_pb2.CopyStackResponse]
+    """Replaces a stack's data with the backups of another stack. The leader carries that out as a deploy."""
     FindLostData: _grpc.UnaryUnaryMultiCallable[_restores_pb2.FindLostDataRequest, _restores_pb2.FindLostDataResponse]
     """Returns the data that replicas have on nodes that are down or removed."""
     AdoptData: _grpc.UnaryUnaryMultiCallable[_restores_pb2.AdoptDataRequest, _restores_pb2.AdoptDataResponse]
@@ -60,6 +62,8 @@ class RestoresAsyncStub(RestoresStub):
     """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
     as a deploy.
     """
+    CopyStack: _aio.UnaryUnaryMultiCallable[_restores_pb2.CopyStackRequest, _restores_pb2.CopyStackResponse]  # type: ignore[assignment]
+    """Replaces a stack's data with the backups of another stack. The leader carries that out as a deploy."""
     FindLostData: _aio.UnaryUnaryMultiCallable[_restores_pb2.FindLostDataRequest, _restores_pb2.FindLostDataResponse]  # type: ignore[assignment]
     """Returns the data that replicas have on nodes that are down or removed."""
     AdoptData: _aio.UnaryUnaryMultiCallable[_restores_pb2.AdoptDataRequest, _restores_pb2.AdoptDataResponse]  # type: ignore[assignment]
@@ -93,6 +97,14 @@ class RestoresServicer(metaclass=_abc_1.ABCMeta):
         """Returns a stack to the images and the data from before its latest update with backups. The leader carries that out
         as a deploy.
         """
+
+    @_abc_1.abstractmethod
+    def CopyStack(
+        self,
+        request: _restores_pb2.CopyStackRequest,
+        context: _ServicerContext,
+    ) -> _typing.Union[_restores_pb2.CopyStackResponse, _abc.Awaitable[_restores_pb2.CopyStackResponse]]:
+        """Replaces a stack's data with the backups of another stack. The leader carries that out as a deploy."""
 
     @_abc_1.abstractmethod
     def FindLostData(

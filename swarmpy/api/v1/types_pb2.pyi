@@ -5423,6 +5423,7 @@ class Cluster(_message.Message):
     UNPROTECTED_UNTIL_FIELD_NUMBER: _builtins.int
     FINALIZED_REVISION_FIELD_NUMBER: _builtins.int
     IS_DRILL_FIELD_NUMBER: _builtins.int
+    ISOLATED_STACKS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     created_at: _builtins.float
@@ -5451,6 +5452,8 @@ class Cluster(_message.Message):
     def former_unlock_keys(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
     def mesh_status(self) -> Global___MeshStatus: ...
+    @_builtins.property
+    def isolated_stacks(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     def __init__(
         self,
         *,
@@ -5472,10 +5475,11 @@ class Cluster(_message.Message):
         unprotected_until: _builtins.float = ...,
         finalized_revision: _builtins.int = ...,
         is_drill: _builtins.bool = ...,
+        isolated_stacks: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "feature_level", b"feature_level", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "next_raft_id", b"next_raft_id", "root_ca", b"root_ca", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "finalized_revision", b"finalized_revision", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "is_drill", b"is_drill", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level", "_next_raft_id", b"_next_raft_id", "created_at", b"created_at", "data_key", b"data_key", "feature_level", b"feature_level", "finalized_revision", b"finalized_revision", "former_unlock_keys", b"former_unlock_keys", "id", b"id", "is_drill", b"is_drill", "isolated_stacks", b"isolated_stacks", "join_tokens", b"join_tokens", "mesh_status", b"mesh_status", "network_keys", b"network_keys", "next_raft_id", b"next_raft_id", "recovered_at", b"recovered_at", "root_ca", b"root_ca", "spec", b"spec", "unlock_key", b"unlock_key", "unprotected_until", b"unprotected_until", "updated_at", b"updated_at", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__feature_level: _TypeAlias = _typing.Literal["feature_level"]  # noqa: Y015
     _WhichOneofArgType__feature_level: _TypeAlias = _typing.Literal["_feature_level", b"_feature_level"]  # noqa: Y015

@@ -22,6 +22,7 @@ from swarmpy.cli.output.table import natural_sort_key
 from swarmpy.cli.output.tasks import TaskListing, TaskTableOptions, show_tasks, task_options
 from swarmpy.cli.service.logs import stack_logs
 from swarmpy.cli.session import Session
+from swarmpy.cli.stack.copy_data import copy_data, end_isolation
 from swarmpy.cli.stack.history import stack_history
 from swarmpy.cli.stack.outdated import stack_outdated
 from swarmpy.deploy.image_resolver import ResolveImagePolicy
@@ -85,6 +86,8 @@ def stack() -> None:
     """Manage stacks defined in Compose files."""
 
 
+stack.add_command(copy_data)
+stack.add_command(end_isolation)
 stack.add_command(stack_history)
 stack.add_command(stack_logs)
 stack.add_command(stack_outdated)
@@ -362,17 +365,20 @@ def rollback(session: Session, detach: bool, force: bool, quiet: bool, with_data
 def ls(session: Session, format_: str, quiet: bool) -> None:
     """List stacks."""
 
-    async def work(client: Client) -> list[ListedService]:
+    async def work(client: Client) -> tuple[list[ListedService], Sequence[str]]:
         from swarmpy.client import ServiceFilter
 
-        return await client.services.list(ServiceFilter(labels={STACK_LABEL: ""}))
+        found = await client.services.list(ServiceFilter(labels={STACK_LABEL: ""}))
+        return found, (await client.cluster.get()).cluster.isolated_stacks
 
-    counts = Counter(listed.service.stack for listed in session.run(work))
+    found, isolated = session.run(work)
     rows = [
-        {"Name": name, "Services": count, "Orchestrator": "Swarm", "Namespace": ""} for name, count in counts.items()
+        {"Name": name, "Services": count, "Orchestrator": "Swarm", "Namespace": "", "Isolated": name in isolated}
+        for name, count in Counter(listed.service.stack for listed in found).items()
     ]
+    columns = {"NAME": "Name", "SERVICES": "Services"} | ({"ISOLATED": "Isolated"} if isolated else {})
     rows.sort(key=lambda row: natural_sort_key(str(row["Name"])))
-    show_list(session, {"NAME": "Name", "SERVICES": "Services"}, rows, format_=format_, quiet=quiet, key="Name")
+    show_list(session, columns, rows, format_=format_, quiet=quiet, key="Name")
 
 
 @stack.command()

@@ -49,7 +49,7 @@ def roll_back_with_data(session: Session, name: str, *, force: bool, detach: boo
     If such a rollback is already running, follow its progress instead.
     """
     deploys = session.run(lambda client: client.deploys.list(name))
-    deploy = next((stored for stored in deploys if stored.restore is not None and stored.is_active), None)
+    deploy = next((each for each in deploys if each.restore and each.is_active and not each.copied_stack), None)
     omitted: tuple[str, ...] = ()
     if deploy is None:
         plan, effects = session.run(lambda client: _preview(session, client, name, force=force))
@@ -65,7 +65,7 @@ def roll_back_with_data(session: Session, name: str, *, force: bool, detach: boo
         session.echo(note)
         return 0
     with session.if_interrupted(note):
-        session.run(lambda client: _follow(session, client, deploy, quiet=quiet))
+        session.run(lambda client: follow_restore(session, client, deploy, quiet=quiet))
     data = f"its data, except {', '.join(omitted)}" if omitted else "its data"
     advice = "Revert the Compose file too, or the next deploy updates it again."
     session.echo(f"Rolled back stack {name} with {data}. {advice}")
@@ -85,7 +85,7 @@ async def _preview(session: Session, client: Client, name: str, *, force: bool) 
     return plan, format_effects(heading, [*effects, *plan.warnings])
 
 
-async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quiet: bool) -> None:
+async def follow_restore(session: Session, client: Client, deploy: StackDeploy, *, quiet: bool) -> None:
     started: set[str] = set()
 
     def show(latest: StackDeploy) -> None:
@@ -95,7 +95,7 @@ async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quie
                 started.add(event.name)
                 board.event(f"Starting service {event.name}")
         if latest.run.waits_for:
-            board.set_row("", "rollback", latest.run.waits_for)
+            board.set_row("", "copy" if deploy.copied_stack else "rollback", latest.run.waits_for)
         elif not latest.is_active:
             board.remove_row("")
 
@@ -105,7 +105,7 @@ async def _follow(session: Session, client: Client, deploy: StackDeploy, *, quie
                 print_leftovers(session, transfer)
 
     try:
-        with StatusBoard(session, quiet=quiet, activity="rolling back") as board:
+        with StatusBoard(session, quiet=quiet, activity="copying" if deploy.copied_stack else "rolling back") as board:
             await client.deploys.follow(deploy, show=show)
     except SwarmError as error:
         if not error.retryable:

@@ -107,7 +107,8 @@ class Cluster(Model, frozen=True):
     service's directories are backed up once it has been deployed after that. Only 0.9.0 uses `unprotected_until`.
 
     `is_drill` marks a copy that runs no schedules and confines its tasks. A restore sets it, and the
-    API clears it.
+    API clears it. `isolated_stacks` (feature level 14) have copied data, and their tasks are confined too. The deploy
+    that copies the data adds a stack, and only an admin removes it: its volumes outlive its services.
     """
 
     id: str
@@ -128,6 +129,7 @@ class Cluster(Model, frozen=True):
     unprotected_until: float = 0.0
     finalized_revision: int = 0
     is_drill: bool = False
+    isolated_stacks: tuple[str, ...] = ()
 
     @property
     def identity(self) -> str:

@@ -48,7 +48,7 @@ def describe_failure(deploy: StackDeploy) -> str:
     outcome = deploy.result.label if deploy.result is DeployResult.FAILED else f"was {deploy.result.label}"
     events = deploy.run.events if deploy.run is not None else ()
     refusals = (f"service {event.name}: {event.note}" for event in events if event.kind is DeployEventKind.REFUSED)
-    noun = "deploy" if deploy.restore is None else "rollback"
+    noun = "deploy" if deploy.restore is None else "data copy" if deploy.copied_stack else "rollback"
     return "\n".join((f"the {noun} of stack {deploy.stack} {outcome}: {deploy.message}", *dict.fromkeys(refusals)))
 
 

@@ -99,6 +99,11 @@ class StackDeploy(Model, frozen=True):
         return None if self.run is None else self.run.restore
 
     @property
+    def copied_stack(self) -> str:
+        """The stack whose data this deploy copies; empty if it is no such copy."""
+        return "" if self.restore is None else self.restore.source
+
+    @property
     def summary(self) -> str:
         """Who deployed what and when, such as `ann deployed 3f2a1c9 "Fix the cart" at 2026-03-01 12:00:05 UTC`."""
         what = f"stack {self.stack}" if self.source is None else self.source.short

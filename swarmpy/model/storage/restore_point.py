@@ -2,7 +2,7 @@
 
 from swarmpy.model.base import Model
 from swarmpy.model.storage.backup import RestoredBackup
-from swarmpy.model.storage.volume_transfer import TransferStep
+from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 
 
 class SavedService(Model, frozen=True):
@@ -55,11 +55,24 @@ class DataRestore(Model, frozen=True):
     Attributes:
         transfers: the ids of its restores, one for each node.
         held: the ids of the services whose tasks must not run while the data is swapped.
+        source: set if it is no rollback, but gives the stack the data of this other stack.
+        isolates: that copy isolates the stack before the swap.
+        migrated: the services whose before-update commands that copy has requested.
     """
 
     transfers: tuple[str, ...] = ()
     held: tuple[str, ...] = ()
     step: TransferStep = TransferStep.COPYING
+    source: str = ""
+    isolates: bool = False
+    migrated: tuple[str, ...] = ()
+
+
+class StackCopyPlan(Model, frozen=True):
+    """The preview of a copy of another stack's data: the restores on each node, and sentences on the other effects."""
+
+    transfers: tuple[VolumeTransfer, ...] = ()
+    effects: tuple[str, ...] = ()
 
 
 class StackRestorePlan(Model, frozen=True):

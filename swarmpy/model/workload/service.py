@@ -163,7 +163,8 @@ class Service(Model, frozen=True):
         `kept_ports` (feature level 13; the target ports that the current version's tasks have beyond those of the spec,
             for routes that are moving to other services): whoever changes the task template.
         `port_rules` (feature level 13; None leaves all ports unprotected): the API, and an automatic rollback.
-        `hook_run` (the latest before-update hook): the leader's hook runner.
+        `hook_run` (the latest before-update hook): the leader's hook runner. A copy of another stack's data requests
+            a run, by storing a pending one.
         `earlier_runs` (feature level 13; the runs that have left `runs`): whoever starts a run.
         `endpoint`: the allocator.
         `update_status`: the orchestrator. The API resets it: empty for an update, ROLLBACK_STARTED for a rollback.

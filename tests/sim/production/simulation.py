@@ -120,6 +120,8 @@ async def _simulate_stacks(seed: int) -> Outcome:
             for _ in range(STACK_DEPLOYS):
                 await stacks.deploy()
                 assert not model.violations, model.violations[0]
+            if seed % 2:
+                await stacks.copy_data()
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log))
     return Outcome(failure, model.started, model.overlapping, frozenset(cluster.served_methods))

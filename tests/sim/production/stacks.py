@@ -19,13 +19,17 @@ from msgspec.structs import replace
 from swarmpy.manager.store.tables import SERVICES, TASKS
 from swarmpy.model.deploys.deploy_run import DesiredService
 from swarmpy.model.deploys.stack_deploy import DeployResult
+from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.spec.service_spec import RestartPolicy, ServiceMode
 from swarmpy.model.states import ModeKind, RestartCondition
 from swarmpy.model.workload.restart import MAX_BACKOFF_S
 from swarmpy.model.workload.run_once import runs_once, with_restart_condition
+from swarmpy.rpc.convert import to_proto
 from tests.sim.production.cluster import SimulatedCluster
-from tests.sim.production.model import Model, image
-from tests.sim.production.stack_releases import APP, Releases, service
+from tests.sim.production.data_operations import ACCESS, TARGET
+from tests.sim.production.model import ADMIN, Model, image
+from tests.sim.production.stack_copies import Copies
+from tests.sim.production.stack_releases import APP, service
 from tests.sim.production.worker import SLOW_START_S, START_FAULTS
 
 PROXY_PORT = 8081
@@ -140,7 +144,7 @@ class Release(NamedTuple):
 class Stacks:
     def __init__(self, cluster: SimulatedCluster, model: Model, rng: random.Random) -> None:
         self._cluster, self._model, self._rng = cluster, model, rng
-        self._app, self._running = Releases(cluster), Release()
+        self._app, self._running = Copies(cluster), Release()
 
     async def start(self) -> None:
         await self._app.use_safe_defaults()
@@ -164,6 +168,25 @@ class Stacks:
             assert deploy.result is not DeployResult.SUCCEEDED, f"rule 27: {name} succeeded"
         await self._check_migration(release)
         await self._check_running()
+
+    async def copy_data(self) -> None:
+        """Give the stack the data of another, while leaders change, and deploy it again."""
+        cluster, app = self._cluster, self._app
+        for node in cluster.workers.values():
+            node.start_faults = {}
+        assert (await app.deploy(*self._running.services, prune=True)).result is DeployResult.SUCCEEDED
+        await cluster.call_backups(ADMIN, "AddTarget", name=TARGET, access=to_proto(ACCESS))
+        await app.deploy_production(service("db", 1, volume="data", backup=BackupPolicy()))
+        await app.start_copy()
+        while app.latest.is_active:
+            app.check_confinement()
+            await cluster.wait(0.5)
+            if self._rng.random() < 0.03:
+                await cluster.elect_leader()
+        assert app.latest.result is DeployResult.SUCCEEDED, f"rule 90: {app.latest.message}"
+        assert app.has_copy(f"{APP}_data"), "rule 90: the copy has succeeded without its data"
+        await self.deploy()
+        app.check_confinement()
 
     def _choose_failing_node(self, release: Release) -> None:
         workers = self._cluster.workers.values()

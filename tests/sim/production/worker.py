@@ -91,6 +91,7 @@ class Process:
         prepared_at, stops_at: when a slow preparation, or a slow stop, will end.
         restart: the time and the history of a restart in place, while the task waits for it.
         is_assigned: False once the manager has withdrawn the task, which is forgotten when it has stopped.
+        is_confined: as on a real node, a task can lose its confinement, but gets one only when it is prepared.
     """
 
     id: str
@@ -107,6 +108,7 @@ class Process:
     stops_at: float | None = None
     restart: tuple[float, LocalRestarts] | None = None
     is_assigned: bool = True
+    is_confined: bool = False
 
     @property
     def is_running(self) -> bool:
@@ -540,6 +542,7 @@ class Worker:
 
     def _follow(self, process: Process, task: pb.AssignedTask) -> None:
         """Bring a task as close to its desired state as is possible now."""
+        process.is_confined = task.is_confined and (process.is_confined or process.status.state < TaskState.READY)
         if process.status.state < TaskState.READY and not TaskState(task.state).is_stopped:
             self._prepare(process, reports_image_volumes=task.reports_image_volumes)
         elif process.is_running and task.reports_image_volumes:

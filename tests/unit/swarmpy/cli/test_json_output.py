@@ -37,7 +37,7 @@ REPORT_NOTHING = {
     "service": "abandon-data abort acknowledge cp create exec pause port-forward proceed promote purge-logs rebalance "
     "restart resume rm rollback run scale update",
     "sso": "add grant revoke rm update",
-    "stack": "deploy rm rollback wait",
+    "stack": "copy-data deploy end-isolation rm rollback wait",
     "swarm": "init join leave reconnect restore unlock update",
     "swarm snapshot": "restore save",
     "system": "dial-stdio prune restart-haproxy serve-status shutdown",
