@@ -55,7 +55,7 @@ class Assignment(Model, frozen=True):
     `reports_image_volumes` is set, the node reports the paths that need a named volume
     (`swarmpy.model.storage.image_volumes`). `first_start_s` is how long a first start on new data may take, or 0 if it
     is a start like any other. `accepts_data` means that a user has accepted the task's half initialized volumes.
-    `is_confined` means that the swarm is a drill, so the task gets no outbound access.
+    `is_confined` means that the task is in a drill or an isolated stack, and gets no outbound access.
 
     `file_fate` and `continues` pass a container's own files from one task of a replica to the next, and `acknowledged`
     names the service's rescued files that the node may delete. See `swarmpy.worker.executor.container.kept_files`.

@@ -5,6 +5,7 @@ A copy is carried out like a rollback with data, with the additions in `manager/
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 
 from msgspec.structs import replace
@@ -28,7 +29,7 @@ from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredServ
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
-from swarmpy.model.storage.backup import Omission, RestoredBackup
+from swarmpy.model.storage.backup import BackupStatus, Omission, RestoredBackup
 from swarmpy.model.storage.backup_history import mark_shrunk
 from swarmpy.model.storage.dump_commands import dump_commands, uses_built_in_commands
 from swarmpy.model.storage.restore_point import DataRestore
@@ -46,7 +47,7 @@ class StackData:
     """The volumes and directories that a stack writes to. The constructor raises NOT_FOUND if it has no services."""
 
     def __init__(self, view: StoreView, stack: str) -> None:
-        self.stack, self.services = stack, stack_services(view, stack)
+        self._view, self.stack, self.services = view, stack, stack_services(view, stack)
         if not self.services:
             raise not_found(f"nothing found in stack: {stack}")
         self.writers: dict[Place, list[tuple[Service, WrittenData]]] = {}
@@ -54,6 +55,10 @@ class StackData:
             for data in written_data(view, service):
                 if data.omission is not Omission.SYSTEM_PATH:
                     self.writers.setdefault((data.source, data.claim.node_id), []).append((service, data))
+
+    def status(self, place: Place) -> BackupStatus | None:
+        _, data = self.writers[place][0]
+        return status_of(self._view, data.claim)
 
     def names(self, place: Place) -> list[str]:
         """Return what the data is called in any stack from the same file: by its volume, and by each mount."""
@@ -82,7 +87,7 @@ class StackCopy:
         self._matches = {place: self._source.find(self._target.names(place)) for place in self._target.writers}
         self.backup_names: dict[Place, str] = {}
         for place, match in self._matches.items():
-            status = status_of(view, self._source.writers[match][0][1].claim) if match else None
+            status = self._source.status(match) if match else None
             if status is not None and status.latest is not None and not status.left_out:
                 self.backup_names[place] = status.volume
         if not self.backup_names:
@@ -120,7 +125,7 @@ class StackCopy:
             yield f"{place[0]} is not copied, since {target} has nothing that matches it"
         for place, name in self.backup_names.items():
             spec, is_dump = _as_loader(self._main_writer(place)[0]), backups[name].point.is_stream
-            if not uses_built_in_commands(spec.backup) if is_dump else is_database(spec):
+            if (is_dump or is_database(spec)) and not (is_dump and uses_built_in_commands(spec.backup)):
                 yield f"{spec.name} gets the users and passwords of {source}, since only a built-in dump keeps its own"
         if migrations := [service.name for service in self._restarted() if self._migrates(service)]:
             yield f"these jobs and before-update commands run again: {', '.join(migrations)}"
@@ -215,7 +220,7 @@ class StackCopy:
             if deploy.copied_stack == target and target not in isolated:
                 yield f"{deploy.stack} has got its data from {target}"
         for place, name in self.backup_names.items():
-            status = status_of(self._view, self._target.writers[place][0][1].claim)
+            status = self._target.status(place)
             if status and status.latest and mark_shrunk((status.latest, backups[name].point), ())[-1].shrunk_from_bytes:
                 yield f"{place[0]} would shrink to under a tenth, and its backups would need `swarmpy backup accept`"
 
@@ -232,9 +237,7 @@ class StackCopy:
             for service in self._target.services
             if service.spec.mode.schedule is None and (service.name in order or not self._is_one_off(service))
         )
-        return sorted(
-            services, key=lambda service: (not is_database(service.spec), order.get(service.name, len(order)))
-        )
+        return sorted(services, key=lambda service: (not is_database(service.spec), order.get(service.name, math.inf)))
 
     def _is_one_off(self, service: Service) -> bool:
         return service.spec.mode.is_one_off or has_run_once(self._view, service)
@@ -245,8 +248,5 @@ class StackCopy:
 
 def _as_loader(service: Service) -> ServiceSpec:
     """Return a service's spec for loading a dump. One without dumps of its own gets the built-in commands, if any."""
-    return (
-        service.spec
-        if dump_commands(service.spec)
-        else replace(service.spec, backup=BackupPolicy(mode=BackupMode.DUMP))
-    )
+    spec = service.spec
+    return spec if dump_commands(spec) else replace(spec, backup=BackupPolicy(mode=BackupMode.DUMP))

@@ -10,6 +10,7 @@ The data may be on several nodes, with one transfer for each. They pass the same
 
 So the new images never run on the restored data, which they would migrate again, nor the earlier ones on the new data.
 Every service gets a new version, which ends its restart delays and any paused update, and gets a verdict of its own.
+A copy of another stack's data takes the same steps, with the additions in `copying.py`.
 """
 
 from __future__ import annotations

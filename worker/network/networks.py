@@ -314,7 +314,7 @@ class NodeNetworks:
                         break
 
     async def end_confinements(self, started_tasks: Callable[[], Iterable[Assignment]]) -> None:
-        """Give the running tasks of a drill their outbound access once the drill has ended. Runs until cancelled."""
+        """Give running tasks their outbound access once their drill or isolation has ended. Runs until cancelled."""
         while True:
             self._has_confined.clear()
             while confined := {task_id for task_id, wiring in self._records.rows.items() if wiring.is_confined}:

@@ -53,7 +53,7 @@ class TaskNetworkConfig(Model, frozen=True):
         way_out: the name of the egress interface to the host; empty if there is none.
         enclosed: all its networks are internal, or it is confined, so the egress interface allows only inbound
             connections.
-        is_confined: the swarm is a drill.
+        is_confined: the swarm is a drill, or the task's stack is isolated.
         servers: the user's upstream DNS servers.
         name_port: the port of the task's DNS server at 127.0.0.11; 0 if it has none. It never changes, so it is 53
             for most tasks that 0.9.0 started.

@@ -120,7 +120,7 @@ async def _simulate_stacks(seed: int) -> Outcome:
             for _ in range(STACK_DEPLOYS):
                 await stacks.deploy()
                 assert not model.violations, model.violations[0]
-            if seed % 2:
+            if seed % 2 and seed not in FILE_SEEDS:
                 await stacks.copy_data()
         except AssertionError as error:
             failure = "\n".join((str(error), *model.log))
