@@ -203,3 +203,18 @@ async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, 
     assert [line for line in messages if len(line) > 160] == []
     # The examples ask for a backup target and a certificate, which this swarm's admin has yet to set up.
     assert [line for line in messages if line.startswith("Warning") and "have an admin run" not in line] == []
+
+
+async def test_volumes_from_is_refused_until_the_images_volume_has_a_name(project):
+    command = "stack plan --resolve-image never shop"
+    write(project, db=f"{DB}, {STATIC}", saver="image: saver, volumes_from: ['db:ro']")
+    assert "the unnamed volume at /data: mount a named one there in db" in (await project.run(command, status=1)).err
+    write(project, db=f"{DB}, volumes: ['static:/data']", saver="image: saver, volumes_from: ['db:ro']")
+    await project.deploy()
+    (mount,) = project.specs["shop_saver"].task.container.mounts
+    assert (mount.source, mount.target, mount.read_only) == ("shop_static", "/data", True)
+
+
+async def test_volumes_from_says_that_an_unreadable_images_volumes_are_not_shared(project):
+    write(project, app=f"image: unreachable, {STATIC}", web="image: nginx, volumes_from: [app]")
+    assert "web gets the volumes that app lists, but none of its image" in (await project.deploy()).err
