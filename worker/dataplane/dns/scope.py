@@ -4,7 +4,7 @@ These names resolve in addition to those in `view`, with or without the `.swarm`
 
 <alias>                                    in place of <service>; a shared alias resolves to all its services
 <host name>                                the tasks with that hostname, unless a service has that name
-<service>.<network>                        the service on that network
+<service>.<network>                        the service on that network; likewise <host name>.<network>
 <service>.<slot>.<task id>[.<network>]     one task, ready or not; the node ID replaces a missing slot
 <address>.in-addr.arpa                     PTR to one of the last two forms, for addresses on the client's networks;
                                            <name>.<network> for a standalone container
@@ -309,12 +309,13 @@ class NetworkScopedDnsView(DnsView):
         return None
 
     def _find_on_network(self, labels: Labels, tokens: tuple[str, ...]) -> ResolvedName | None:
-        """Look up `<service or alias>.<network>`."""
+        """Look up `<service, alias or host name>.<network>`."""
         networks = self._networks_named(labels[-1])
         if not networks or len(labels) < 2:
             return None
         view = NetworkScopedDnsView(self.zone, frozenset(networks), self._stack, self._service_id, self._task_id)
-        return view.service(".".join(labels[:-1]), tokens)
+        name = ".".join(labels[:-1])
+        return view.service(name, tokens) or view._find_by_hostname(name)
 
     def _networks_named(self, name: str) -> list[str]:
         networks = self.zone.table.neighbours.networks

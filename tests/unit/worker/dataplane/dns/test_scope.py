@@ -154,6 +154,14 @@ def test_tasks_resolve_by_hostname(world: DnsHarness) -> None:
     assert _asked_twice(world, "pg-1", "A", "net1") == ["outside"]
 
 
+def test_hostname_with_a_network_resolves_to_the_address_on_that_network(world: DnsHarness) -> None:
+    row = msgspec.structs.replace(neighbour(T1, "web", "10.1.0.11", "10.2.0.11", slot=1), hostname="pg-1")
+    world.apply(EndpointsUpdate(revision=world.table.revision + 1, neighbours=(row,)))
+    assert _asked_twice(world, "pg-1.shop_default", "A", "net1", "net2") == ["10.1.0.11"]
+    assert _asked_twice(world, f"pg-1.{network(2).name}", "A", "net1", "net2") == ["10.2.0.11"]
+    assert "10.2.0.11" not in _asked_twice(world, f"pg-1.{network(2).name}", "A", "net1")
+
+
 @pytest.mark.parametrize("name", ["m-3", "3.web", "3.www", "3.web.swarm"])
 def test_own_name_resolves_before_readiness_and_prefers_a_ready_task(world: DnsHarness, name: str) -> None:
     old, new = (
