@@ -334,6 +334,7 @@ def _convert_service(
             text.partition(":")[0] for _, text in diagnostics.read_each(keys, "volumes_from", path, values.text)
         ),
         pull_policy=diagnostics.read(keys, "pull_policy", path, values.pull_policy, idle=True) or PullPolicy.DEFAULT,
+        if_too_few_nodes=diagnostics.read(extension, "if_too_few_nodes", f"{path}.x-swarmpy", values.text) or "",
     )
 
 

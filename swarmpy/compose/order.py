@@ -38,6 +38,7 @@ class StackService:
         node: the service's YAML node, for error locations.
         source_keys: by spec field, the Compose key that it came from, where several keys are possible.
         source: the Git commit to record with a new version of the service.
+        if_too_few_nodes: the remedy with which to refuse the service if its replicas cannot all get a node.
         sent_directories, data_image: from the managers' plan; see `PlannedService`.
     """
 
@@ -56,6 +57,7 @@ class StackService:
     sent_directories: tuple[SentDirectory, ...] = ()
     data_image: str = ""
     volumes_from: tuple[str, ...] = ()
+    if_too_few_nodes: str = ""
 
     @property
     def mounted_spec(self) -> ServiceSpec:

@@ -1,6 +1,7 @@
 """The check of a service's placement against the nodes. No I/O.
 
-Nodes can join and get labels after a deploy, so only constraints that contradict each other are an error.
+Nodes can join and get labels after a deploy, so only constraints that contradict each other are an error, and
+too few nodes only if the file says so.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from swarmpy.compose.order import StackService
 from swarmpy.errors import Problem
 from swarmpy.model.cluster import constraints
 from swarmpy.model.cluster.constraints import Constraint
@@ -46,6 +48,15 @@ def unmet_placement(spec: ServiceSpec, nodes: Sequence[Node]) -> Problem | None:
         if not nodes:
             return Problem(f"{_CONSTRAINTS}[{number}]", f"no node meets {rule}, so the tasks wait: {_advice(rule)}")
     return _unmet_reservation(spec, nodes) or _too_few_nodes(spec, len(nodes))
+
+
+def missing_nodes(service: StackService, nodes: Sequence[Node]) -> Iterator[Problem]:
+    """Yield the refusal of a service with `if_too_few_nodes` if its replicas cannot all start now."""
+    rules = _node_rules(service.spec).values()
+    count = sum(node.is_in_service and all(constraints.matches(rule, node) for rule in rules) for node in nodes)
+    if _too_few_nodes(service.spec, count):
+        shortage = f"its {service.spec.mode.replicas} replicas need more nodes than the {count} that can run them now"
+        yield Problem("mode.replicas", f"{shortage}: add nodes, or {service.if_too_few_nodes}")
 
 
 def _node_rules(spec: ServiceSpec) -> dict[int, Constraint]:

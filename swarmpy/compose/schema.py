@@ -131,6 +131,7 @@ EXTENSION_SETTINGS: Final[Keys] = {
     "before_update": _HOOK,
     "autoscaling": _field_keys("x-swarmpy.autoscaling."),
     "backup": _field_keys("x-swarmpy.backup."),
+    "if_too_few_nodes": None,
 }
 """The keys of a service's `x-swarmpy`."""
 _SERVICE: Final[Keys] = {

@@ -11,8 +11,9 @@ from swarmpy.compose.compose_defaults import reject_essential_keys
 from swarmpy.compose.diagnostics import StackDiagnostic, StackDiagnostics
 from swarmpy.compose.docker_addresses import stale_address_warnings
 from swarmpy.compose.fixed_addresses import reject_missing_addresses
+from swarmpy.compose.placement import missing_nodes
 from swarmpy.compose.protection import keep_protection
-from swarmpy.compose.refusals import deploy_error
+from swarmpy.compose.refusals import deploy_error, locate
 from swarmpy.compose.removals import find_removals, refuse_removals
 from swarmpy.compose.warning_format import format_warnings, join_words
 from swarmpy.deploy.adopt_compose.adopted_specs import apply_adoption
@@ -50,6 +51,7 @@ async def check_stack(
     """
     name, found = request.name, StackDiagnostics()
     existing = await list_stack_services(client, name)
+    await _require_nodes(client, request, existing)
     request = replace(request, desired=await apply_file_defaults(listener, client, cluster, request.desired, existing))
     adoption = None if request.take_over else await client.adoptions.get(name)
     if adoption is not None:
@@ -94,6 +96,19 @@ async def check_stack(
     for warning in (*volumes.warnings, *format_warnings(found.warnings)):
         listener.warn(f"Warning: {warning}")
     return request
+
+
+async def _require_nodes(client: Client, request: DeployRequest, existing: Sequence[Service]) -> None:
+    """Refuse a service that needs more nodes. Its advice is usually another file, so other problems can wait.
+
+    A service that gains no replicas is never refused, so that deploys keep working while one of its nodes is lost.
+    """
+    replicas = {service.name: service.spec.mode.replicas for service in existing}
+    growing = [s for s in request.desired.services if s.spec.mode.replicas > replicas.get(s.spec.name, 0)]
+    if services := [service for service in growing if service.if_too_few_nodes]:
+        nodes = await client.nodes.list()
+        if errors := [error for service in services for error in locate(service, missing_nodes(service, nodes))]:
+            raise deploy_error("", request.name, (), errors)
 
 
 def _mention_leftovers(listener: MessageListener, request: DeployRequest, existing: Sequence[Service]) -> None:

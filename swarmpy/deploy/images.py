@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -12,6 +13,7 @@ import msgspec
 from swarmpy.compose.configs_secrets import SECRET
 from swarmpy.compose.files.paths import is_remote_context
 from swarmpy.compose.warning_format import join_words
+from swarmpy.deploy.member_builds import BUILD_LABEL, build_label, inputs_digest
 from swarmpy.deploy.packing.git import read_revision
 from swarmpy.deploy.state import list_stack_services
 from swarmpy.model.spec.service_spec import IMAGE_LABEL
@@ -99,20 +101,51 @@ class StackImages:
     async def _build(self, client: Client, desired: ConvertedStack) -> dict[str, StackService]:
         from swarmpy.deploy.build import StackBuild  # its imports would slow down every other deploy
 
-        images, services = desired.images, {service.short: service for service in desired.services}
+        services = {service.short: service for service in desired.services}
+        deployed = await self._deployed(client, desired)
+        inputs = await self._read_inputs(client, desired)
+        images, provided = [], {}
+        for image in desired.images:
+            if last := await self._built_before(client, image, inputs[image.name], deployed):
+                self.listener.event(f"Image {image.name} is kept, as its build files are unchanged; --pull rebuilds it")
+                provided |= {k: _with_image_of(services[k], last) for k in image.services if k in services}
+            else:
+                images.append(image)
+        if not images:
+            return provided
         # Read the Git state before the build, so that files changed during the build do not mark the image as dirty.
         sources = [await self._source(image) for image in images]
         specs = {service.short: service.spec for service in (*self.whole, *desired.services)}
         secrets = [item for item in desired.data if item.kind is SECRET and not item.archive]
         build = StackBuild(self.listener, self.environ, client, self.stack, images, specs, secrets)
-        deployed = await self._deployed(client, desired)
         built = await build.run(services, deployed, self.builder, upload=self.upload, quiet=self.quiet)
+        for image, source in zip(images, sources, strict=True):
+            reference, platforms, database = built[image.name]
+            labels = {DATABASE_LABEL: database, BUILD_LABEL: build_label(inputs[image.name], reference)}
+            for short in services.keys() & image.services:
+                provided[short] = _with_image(services[short], reference, platforms, labels, source)
+        return provided
+
+    async def _read_inputs(self, client: Client, desired: ConvertedStack) -> dict[str, str]:
+        """Return the `inputs_digest` of each image, by name."""
+        services, nodes = {s.short: s for s in (*self.whole, *desired.services)}, await client.nodes.list()
         return {
-            short: _with_image(services[short], *built[image.name], source)
-            for image, source in zip(images, sources, strict=True)
-            for short in image.services
-            if short in services
+            image.name: await asyncio.to_thread(inputs_digest, image, desired.images, services, nodes)
+            for image in desired.images
         }
+
+    async def _built_before(
+        self, client: Client, image: StackImage, inputs: str, deployed: Mapping[str, ServiceSpec]
+    ) -> ServiceSpec | None:
+        """Return a deployed spec whose image was built from `inputs`, if the swarm still has that image."""
+        if not inputs or image.build.pull or image.build.no_cache:
+            return None
+        available = {stored.id for stored in await client.swarm_images.available(self.stack)}
+        for spec in (deployed[short] for short in image.services if short in deployed):
+            reference = spec.task.container.image
+            if reference in available and spec.labels.get(BUILD_LABEL) == build_label(inputs, reference):
+                return spec
+        return None
 
     async def _source(self, image: StackImage) -> SourceRevision | None:
         context = image.build.context
@@ -135,8 +168,7 @@ class StackImages:
                 candidates = (short,) if short in deployed else image.services
                 last = next((deployed[k] for k in candidates if k in deployed and _keeps(service, deployed[k])), None)
                 if last is not None:
-                    task, database = last.task, last.labels.get(DATABASE_LABEL, "")
-                    kept[short] = _with_image(service, task.container.image, task.placement.platforms, database)
+                    kept[short] = _with_image_of(service, last)
                 elif not service.spec.task.container.image and (
                     pushed := await self._latest_upload(client, image.name)
                 ):
@@ -161,11 +193,16 @@ def _keeps(service: StackService, deployed: ServiceSpec) -> bool:
     return not named or (is_swarm_image(deployed.task.container.image) and deployed.labels.get(IMAGE_LABEL) == named)
 
 
+def _with_image_of(service: StackService, deployed: ServiceSpec) -> StackService:
+    labels = {name: deployed.labels.get(name, "") for name in (DATABASE_LABEL, BUILD_LABEL)}
+    return _with_image(service, deployed.task.container.image, deployed.task.placement.platforms, labels)
+
+
 def _with_image(
     service: StackService,
     image: str,
     platforms: tuple[str, ...] = (),
-    database: str = "",
+    image_labels: Mapping[str, str] | None = None,
     source: SourceRevision | None = None,
 ) -> StackService:
     task = service.spec.task
@@ -174,5 +211,5 @@ def _with_image(
         container=msgspec.structs.replace(task.container, image=image),
         placement=msgspec.structs.replace(task.placement, platforms=platforms),
     )
-    labels = service.spec.labels | ({DATABASE_LABEL: database} if database else {})
+    labels = service.spec.labels | {name: value for name, value in (image_labels or {}).items() if value}
     return replace(service, spec=msgspec.structs.replace(service.spec, task=task, labels=labels), source=source)

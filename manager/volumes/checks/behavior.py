@@ -25,6 +25,8 @@ from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.services.shared_volumes import GROUP_LABEL, can_run_on, shareable_volumes, writes_to
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.absence import JOB_WAIT_S
+from swarmpy.model.workload.members import has_members
+from swarmpy.model.workload.primary import has_primary_check
 from swarmpy.model.workload.service import Service
 
 _UNKNOWN_VOLUMES: Final = "any VOLUME of its image"
@@ -123,6 +125,8 @@ class StackDescriber:
         if spec.mode.kind.is_global or not group.waits:
             return ""
         shared = [source for source in group.shared if source in shareable_volumes(spec, group.shared)]
+        if not shared and has_primary_check(spec) and has_members(spec) and spec.mode.replicas > 1:
+            return "another member takes over"
         roots = {found.volume(service.stack): found.root for found in service.sent_directories if found.is_held}
         holding = {*shared, *(record.source for record in service.holding_mounts(self._directories))}
         if holding and all(source in roots and roots[source] not in self._data_roots for source in holding):
