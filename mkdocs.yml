@@ -29,6 +29,7 @@ nav:
           - guide/team.md
           - guide/ci.md
           - guide/maintenance.md
+          - guide/failover.md
           - guide/production.md
       - Recover:
           - guide/troubleshooting.md

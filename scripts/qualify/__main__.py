@@ -29,7 +29,7 @@ from scripts.qualify.rebuild import rebuild
 from scripts.qualify.report import STAGES, Outcome, Report, events_outcome, soak_outcome
 from scripts.qualify.soak import soak
 from scripts.qualify.upgrade import last_release_stacks, upgrade
-from scripts.trial import images
+from scripts.trial import images, imitations
 from scripts.trial.__main__ import EXIT_INTERRUPTED, require_programs
 from scripts.trial.deployment import TrialError
 from scripts.trial.events import EVENTS
@@ -82,6 +82,7 @@ def _run(args: argparse.Namespace, report: Report, output: Path) -> None:
             if _CLUSTER_STAGES.intersection(report.stages):
                 first = archives.last_release(args.last_archive) if "upgrade" in report.stages else new
                 images.base_layer()
+                imitations.build_all()
                 asyncio.run(_run_cluster(report, first, new, args.minutes, output))
     if "apps" in report.stages:
         with _machine(fcntl.LOCK_SH):

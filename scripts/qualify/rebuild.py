@@ -17,7 +17,6 @@ from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.report import Outcome
 from scripts.trial import accounting
 from scripts.trial.deployment import COMMAND_TIMEOUT_S, TrialError
-from scripts.trial.events import reinitialize_replicas
 from scripts.trial.production import SHOP_HOST, Production
 from swarmpy.provision.archive import ReleaseArchive
 from tests.support.images import busybox_image
@@ -80,7 +79,6 @@ async def _follow(production: Production, reader: _Reader, guide: list[Command])
     """Run the guide's commands, and between them the extra steps that this production needs."""
     for command in guide:
         if command.text.startswith("curl "):
-            await reinitialize_replicas(production)  # as the production's README says
             await production.wait_until_healthy(with_load=False)
             reader.point_dns_at(production.hosts.nodes[0].address)
         await reader.type(command)

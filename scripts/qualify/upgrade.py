@@ -52,6 +52,7 @@ async def upgrade(
         step("second upgrade", new, str(new.path), "--yes", f"--snapshot={hosts.root}/second.snapshot"),
         step("finalize", new, "--finalize"),
         Event("new stack file", _deploy_new_stack_file, keeps_serving=True),
+        Event("new cluster", _add_cluster, keeps_serving=True),
         Event("mesh-conversion", mesh_conversion),
     )
     results = [result async for result in run_events(production, steps)]
@@ -69,6 +70,12 @@ async def _deploy_new_stack_file(production: Production) -> None:
     production.stacks = images.EXAMPLE
     async with _restarting_no_task(production):
         await production.deploy_shop(production.shop_image)
+
+
+async def _add_cluster(production: Production) -> None:
+    """COMPAT(0.11.0): deploy the stack that 0.9.0 cannot run, and have the load write to it."""
+    await production.deploy_cluster()
+    await production.cli("service", "update", "--network-add=pg_default", "--secret-add=pg_db_password", "load")
 
 
 @contextlib.asynccontextmanager

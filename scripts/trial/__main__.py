@@ -14,7 +14,7 @@ from typing import Final, TypeVar
 
 from scripts.cluster import ROOT
 from scripts.cluster.sandbox import isolated_run
-from scripts.trial import accounting, images
+from scripts.trial import accounting, images, imitations
 from scripts.trial.accounting import Result
 from scripts.trial.deployment import TrialError
 from scripts.trial.events import EVENTS
@@ -27,6 +27,7 @@ from scripts.trial.runner import run_trial
 OUTPUT: Final = ROOT / "build" / "trial"
 EXIT_INTERRUPTED: Final = 130
 PACKAGES: Final = {
+    "buildah": "buildah",
     "busybox": "busybox-static",
     "containerd": "containerd",
     "haproxy": "haproxy",
@@ -62,6 +63,7 @@ def main() -> int:
         with isolated_run():
             if events:
                 images.base_layer()
+                imitations.build_all()
                 asyncio.run(_until_terminated(run_trial(events, OUTPUT, results, mesh=args.mesh)))
             for outage in outages:
                 run = run_outage(outage, OUTPUT / outage.name, mesh=args.mesh, max_outage_s=args.max_outage)
@@ -87,7 +89,11 @@ def main() -> int:
 
 def require_programs(*, production: bool = True) -> None:
     """Exit with the packages to install if a program is missing. The outages need fewer than `production`."""
-    needed = {program: package for program, package in PACKAGES.items() if production or program != "mmdebstrap"}
+    needed = {
+        program: package
+        for program, package in PACKAGES.items()
+        if production or program not in ("buildah", "mmdebstrap")
+    }
     if missing := [package for program, package in needed.items() if not shutil.which(program)]:
         sys.exit(f"the trial needs more programs: apt-get install {' '.join(missing)}")
     if production and (missing := [package for name, package in CONDA_PACKAGES.items() if not shutil.which(name)]):

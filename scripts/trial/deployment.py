@@ -18,6 +18,7 @@ from scripts.cluster import ROOT, Node
 from scripts.cluster.command_line import Output
 from scripts.trial.hosts import Hosts
 from scripts.trial.load import records
+from swarmpy.model.workload.primary import find_primary
 from swarmpy.model.workload.task import Task
 
 COMMAND_TIMEOUT_S: Final = 300.0
@@ -126,6 +127,19 @@ class Deployment:
         client = self.control_host.client
         service_id = (await client.services.get(service)).service.id
         return [task for task in await client.tasks.list() if task.service_id == service_id and task.is_endpoint]
+
+    async def primary(self, service: str) -> Task:
+        nodes = {node.id: node for node in await self.control_host.client.nodes.list()}
+        if (task := find_primary(await self.ready_tasks(service), nodes.get)) is None:
+            raise TrialError(f"{service} has no ready primary")
+        return task
+
+    async def switch_over(self, service: str, host: Node) -> None:
+        """Have Patroni make the member on a host the primary."""
+        (task,) = [task for task in await self.ready_tasks(service) if await self.host_of(task) is host]
+        if task.id != (await self.primary(service)).id:
+            command = ("patronictl", "switchover", "--force", f"--candidate=db-{task.slot}")
+            await self.cli("service", "exec", f"{service}.{task.slot}", "--", *command)
 
     async def host_of(self, task: Task) -> Node:
         name = (await self.control_host.client.nodes.get(task.node_id)).description.hostname

@@ -11,10 +11,9 @@ from typing import Final
 MESSAGES: Final = {
     "shop_db": "The files belonging to this database system will be owned",
     "shop_redis": "Creating AOF base file",
-    "pg_etcd": "etcdserver: starting member",
-    "pg_patroni": "trying to bootstrap",
+    "pg_db": "no member has a database",
 }
-"""What each service with a volume logs when it finds no data."""
+"""What each service with a volume logs when it finds no data. Of the cluster, only one member does."""
 
 
 def find_empty_starts(service: str, log: str) -> set[str]:

@@ -21,7 +21,7 @@ from scripts.trial import images, sick_hosts
 from scripts.trial.accounting import WRITING_CLIENTS, AfterBackup, Loss, Period
 from scripts.trial.deployment import TrialError
 from scripts.trial.manager_replacement import replace_manager
-from scripts.trial.production import RECOVERY_TIMEOUT_S, Production
+from scripts.trial.production import CLUSTER, RECOVERY_TIMEOUT_S, Production
 from swarmpy.errors import SwarmError
 from swarmpy.model.alerts.issues import ClusterIssue, Condition
 from swarmpy.model.cluster.node import Node as NodeRow
@@ -32,7 +32,6 @@ FAULT_S: Final = 20.0
 """How long a disk stays full, a member stays away, or a lost node stays lost once it is marked down."""
 STALL_S: Final = 90.0
 """How long one step of the conversion to the mesh may take."""
-_MEMBERS: Final = ("pg_etcd", "pg_patroni")
 _SHOP_DATA: Final = ("shop_db", "shop_redis")
 """The shop's services that have a volume. Each volume has the name of its service."""
 
@@ -45,14 +44,12 @@ class Event:
         run: causes the event. If the event loses a node, it returns the time of that loss.
         keeps_serving: the event is planned and does not restart the shop's database, so no web request may fail.
         primary_on: selects the host to which Patroni's primary is moved beforehand, to make the event hit it.
-        empties: the replica whose data the event discards on purpose, and which may therefore start empty.
     """
 
     name: str
     run: Callable[[Production], Awaitable[Loss | None]]
     keeps_serving: bool = False
     primary_on: Callable[[Production], Node] | None = None
-    empties: str = ""
 
 
 async def deploy_next_version(production: Production) -> None:
@@ -111,40 +108,20 @@ async def password_rotation(production: Production) -> None:
 
 
 async def restart_with_member_away(production: Production) -> None:
-    """Restart etcd and Patroni while a host is drained. The restarts must wait for its members to return."""
+    """Restart the cluster while a host is drained. The restart must wait for its member to return."""
 
     async def members() -> set[str]:
-        return {task.id for service in _MEMBERS for task in await production.ready_tasks(service)}
+        return {task.id for task in await production.ready_tasks(CLUSTER)}
 
     async with _drained(production, production.spare_host):
         before = await members()
-        for service in _MEMBERS:
-            await production.cli("service", "restart", "--detach", service)
+        await production.cli("service", "restart", "--detach", CLUSTER)
         await asyncio.sleep(FAULT_S)
         if stopped := before - await members():
-            raise TrialError(f"{len(stopped)} more members were stopped while one of each service was away")
+            raise TrialError(f"{len(stopped)} more members were stopped while one was away")
     await production.wait_until_healthy()
     if before & await members():
         raise TrialError("the restart did not replace all members")
-
-
-async def replace_etcd_member(production: Production) -> None:
-    """Discard an etcd member's data, and let it join again as a new member."""
-
-    async def etcdctl(*args: str) -> str:
-        return await production.exec("pg_etcd.1", "etcdctl", *args)
-
-    await production.deploy_postgres_ha("existing")
-    await production.wait_until_healthy()
-    (task,) = [task for task in await production.ready_tasks("pg_etcd") if task.slot == 2]
-    (member_id,) = [row.split(",")[0] for row in (await etcdctl("member", "list")).splitlines() if "etcd-2" in row]
-    await etcdctl("member", "remove", member_id)
-    wipe = ("run", "--rm", "--volume=pg_etcd-2:/member", images.BASE, "rm", "-r", "/member/data")
-    await production.cli(*wipe, on=await production.host_of(task))
-    await etcdctl("member", "add", "etcd-2", "--peer-urls=http://etcd-2:2380")
-    await production.wait_until_healthy()
-    if (members := await etcdctl("member", "list")).count(", started,") != 3:
-        raise TrialError(f"etcd does not have three members: {members}")
 
 
 async def drain(production: Production) -> None:
@@ -190,7 +167,7 @@ async def drain_with_volumes(production: Production) -> None:
     try:
         # The members cannot move, since every other host has its own. They wait here, and the drain exits with 1.
         done = await production.cli("node", "drain", "--move-volumes", "--yes", drained.name, check=False)
-        if sorted(re.findall(r"no node runs (\w+)", done.err)) != sorted(_MEMBERS):
+        if re.findall(r"no node runs (\w+)", done.err) != [CLUSTER]:
             raise TrialError(f"the drain did not leave just the members behind: {done.err.strip()[-500:]}")
         if await host_of_shop_data(production) is drained:
             raise TrialError(f"the shop's data is still on {drained.name}")
@@ -354,15 +331,6 @@ async def disaster(production: Production) -> None:
     await production.wait_until_serving()
 
     await production.cli("node", "rm", *old_ids)
-    await reinitialize_replicas(production)
-
-
-async def reinitialize_replicas(production: Production) -> None:
-    """Copy Patroni's primary to its replicas. One whose backup is newer than the primary's cannot follow it."""
-    patronictl = ("patronictl", "-c", "/patroni.yml")
-    for member in json.loads(await production.exec("pg_patroni", *patronictl, "list", "--format=json")):
-        if member["Role"] != "Leader":
-            await production.exec("pg_patroni", *patronictl, "reinit", "--force", "--wait", "pg", member["Member"])
 
 
 async def _join_others(production: Production, token: str) -> None:
@@ -398,7 +366,6 @@ EVENTS: Final = (
     Event("failing-node", failing_node, keeps_serving=True),
     Event("password-rotation", password_rotation, keeps_serving=True),
     Event("restart-with-member-away", restart_with_member_away, keeps_serving=True),
-    Event("replace-etcd-member", replace_etcd_member, keeps_serving=True, empties="pg_etcd.2"),
     Event("drain", drain, keeps_serving=True, primary_on=_spare_host),
     Event("drain-database", drain_database),
     Event("move", move),

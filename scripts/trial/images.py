@@ -2,7 +2,7 @@
 
     python -m scripts.trial.images images.tar
 
-All images share one base layer, which mmdebstrap builds from this machine's apt sources. It is cached in .cache/trial.
+All images share one base layer, which mmdebstrap builds from this machine's apt mirror. It is cached in .cache/trial.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ import json
 import subprocess
 import sys
 import tarfile
-import tempfile
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from scripts.cluster import ROOT
+from scripts.trial.debian import bootstrap
 
 EXAMPLE: Final = ROOT / "examples" / "production"
 BASE: Final = "production-base:12"
@@ -27,21 +27,11 @@ FIRST_IMAGE: Final = "shop:1"
 NEXT_IMAGE: Final = "shop:2"
 BROKEN_IMAGE: Final = "shop:3"
 
-_CACHE: Final = ROOT / ".cache" / "trial"
-_APT_SOURCES: Final = (Path("/etc/apt/sources.list"), Path("/etc/apt/sources.list.d/debian.sources"))
-# Half of the installed size: documentation, translations, Perl, and PostgreSQL's optional JIT compiler.
+# Perl, what only installations need, and this machine's proxy settings.
 _UNUSED: Final = (
-    "usr/share/doc usr/share/man usr/share/locale usr/share/i18n usr/share/zoneinfo/right usr/lib/*/gconv",
     "usr/share/perl* usr/lib/*/perl* usr/lib/*/libperl* usr/bin/perl* var/lib/dpkg/info",
-    "usr/lib/*/libLLVM* usr/lib/*/libz3* usr/lib/postgresql/*/lib/bitcode usr/lib/postgresql/*/lib/llvmjit*",
     "usr/lib/python3/dist-packages/setuptools usr/lib/python3/dist-packages/django/contrib/*/locale",
-)
-_PRIVATE: Final = "etc/apt/apt.conf.d/99mmdebstrap etc/ssl/private/*"
-"""This machine's proxy settings, and the key that the ssl-cert package generates."""
-_HOOKS: Final = (
-    '--essential-hook=mkdir "$1/etc/postgresql-common"',
-    '--essential-hook=echo "create_main_cluster = false" > "$1/etc/postgresql-common/createcluster.conf"',
-    f'--customize-hook=cd "$1" && rm -rf {" ".join(_UNUSED)} {_PRIVATE}',
+    "etc/apt/apt.conf.d/99mmdebstrap",
 )
 _ENVIRONMENT: Final = ("PATH=/usr/lib/postgresql/15/bin:/usr/sbin:/usr/bin", "LANG=C.UTF-8", "PYTHONUNBUFFERED=1")
 _MIGRATION: Final = """from django.db import migrations
@@ -69,21 +59,7 @@ _Descriptor = dict[str, Any]
 
 def base_layer() -> Path:
     """Return the path of the base file system as a tar file, building it unless it is cached."""
-    packages = (EXAMPLE / "packages.txt").read_text().split()
-    options = ["--variant=essential", f"--include={','.join(packages)}", "--dpkgopt=force-confold", *_HOOKS]
-    path = _CACHE / f"base-{hashlib.sha256(repr(options).encode()).hexdigest()[:12]}.tar"
-    if path.exists():
-        return path
-    print(f"Building the base image into {path}; this takes a few minutes, once.", flush=True)
-    _CACHE.mkdir(parents=True, exist_ok=True)
-    partial = path.with_suffix(".partial.tar")
-    sources = [str(source) for source in _APT_SOURCES if source.exists()]
-    with tempfile.NamedTemporaryFile() as download_settings:
-        subprocess.run(["apt-config", "dump", "Acquire"], stdout=download_settings, check=True)
-        command = ["mmdebstrap", "--quiet", f"--aptopt={download_settings.name}", *options]
-        # In its own mount namespace, so that an interrupted build leaves nothing mounted.
-        subprocess.run(["unshare", "--mount", *command, "bookworm", str(partial), *sources], check=True)
-    return partial.rename(path)
+    return bootstrap("bookworm", "essential", (EXAMPLE / "packages.txt").read_text().split(), _UNUSED)
 
 
 def write_archive(path: Path) -> None:

@@ -4,16 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 import secrets
 import time
 from collections.abc import AsyncIterator, Mapping
+from functools import partial
 from pathlib import Path
 from typing import Final
 
 from scripts.cluster import ROOT, until
 from scripts.cluster.command_line import Output
-from scripts.trial import accounting, images
+from scripts.trial import accounting, images, imitations
 from scripts.trial.accounting import AfterBackup
 from scripts.trial.deployment import Deployment, TrialError
 from scripts.trial.empty_starts import MESSAGES, find_empty_starts
@@ -27,7 +27,9 @@ from swarmpy.model.storage.backup_target import TargetAccess
 SHOP_HOST: Final = "shop.internal"
 RECOVERY_TIMEOUT_S: Final = 180.0
 _STEADY_S: Final = 5.0
-_REPLICAS: Final = {"shop_web": 3, "shop_worker": 1, "shop_db": 1, "shop_redis": 1, "pg_etcd": 3, "pg_patroni": 3}
+CLUSTER: Final = "pg_db"
+"""The service of examples/postgres-cluster."""
+_REPLICAS: Final = {"shop_web": 3, "shop_worker": 1, "shop_db": 1, "shop_redis": 1, CLUSTER: 3}
 
 
 class Production(Deployment):
@@ -47,6 +49,8 @@ class Production(Deployment):
         self.data_host, self.control_host, self.spare_host = hosts.nodes
         self.stacks = stacks
         """The `examples/production` directory of the release that the hosts run."""
+        self.has_cluster = False
+        """Whether the stack `pg` is deployed."""
         self.shop_image = images.FIRST_IMAGE
         self.shop_overrides: tuple[Path, ...] = ()
         """Stack files that are merged into the shop's."""
@@ -64,8 +68,8 @@ class Production(Deployment):
         return (await self.exec("shop_db", "psql", "-Atc", query, "shop")).split()
 
     async def patroni_sql(self, query: str) -> list[str]:
-        slot = (await self.patroni_members())["leader"].removeprefix("pg-")
-        return (await self.exec(f"pg_patroni.{slot}", "psql", "-h", "/tmp", "-Atc", query)).split()
+        slot = (await self.primary(CLUSTER)).slot
+        return (await self.exec(f"{CLUSTER}.{slot}", "psql", "-U", "postgres", "-Atc", query)).split()
 
     # Deployment.
 
@@ -77,25 +81,39 @@ class Production(Deployment):
         self._uploads.chmod(0o777)
         login = f"shop_a:{secrets.token_hex()}"
         values = {"shop_db_first_login": login, "shop_db_login": login}
-        for name in ("shop_django_key", "pg_superuser_password", "pg_replication_password"):
+        for name in ("shop_django_key", "pg_db_password"):
             values[name] = secrets.token_hex()
         for name, value in values.items():
             await self.cli("secret", "create", name, "-", stdin=value)
-        await asyncio.gather(self.deploy_postgres_ha("new"), self.deploy_shop(self.shop_image))
+        await self.deploy_shop(self.shop_image)
         (database,) = await self.ready_tasks("shop_db")
         self.data_host = await self.host_of(database)
         self.control_host, self.spare_host = (node for node in self.hosts.nodes if node is not self.data_host)
         await self.wait_until_healthy(with_load=False)
+        await self._expect_empty_starts("shop_db", "shop_redis")
+        if self.stacks == images.EXAMPLE:  # COMPAT(0.11.0): 0.9.0 cannot run the cluster, so the upgrade adds it later
+            await self.deploy_cluster()
+
+    async def deploy_cluster(self) -> None:
+        """Deploy the stack `pg`, with an image that has been built already."""
+        override = self.hosts.root / "pg.yaml"
+        override.write_text(f"services:\n  db:\n    build: !reset null\n    image: {imitations.CLUSTER_IMAGE}\n")
+        await self._deploy_stack("pg", {}, imitations.CLUSTER / "compose.yaml", override)
+        self.has_cluster = True
         await self.patroni_sql("CREATE TABLE ledger (key text PRIMARY KEY)")
-        if len(first := await self.new_empty_starts()) != sum(_REPLICAS[service] for service in MESSAGES):
-            raise TrialError(f"every replica has just started empty, but the logs show it only for {first}")
+        await self._expect_empty_starts(CLUSTER)
+
+    async def _expect_empty_starts(self, *services: str) -> None:
+        if len(first := await self.new_empty_starts()) != len(services):
+            raise TrialError(f"{services} have just started empty, but the logs show it only for {first}")
 
     async def import_images(self) -> None:
         """Give every host the images. The trial has no registry."""
         archive = self.hosts.root / "images.tar"
-        await asyncio.to_thread(images.write_archive, archive)
-        await asyncio.gather(*(self.cli("image", "import", str(archive), on=node) for node in self.hosts.nodes))
-        archive.unlink()
+        for write in (images.write_archive, partial(imitations.write_archive, imitations.CLUSTER_IMAGE)):
+            await asyncio.to_thread(write, archive)
+            await asyncio.gather(*(self.cli("image", "import", str(archive), on=node) for node in self.hosts.nodes))
+            archive.unlink()
 
     async def open_bucket(self, *args: str) -> Output:
         """Run a command that takes the backup target's URL, credentials and recovery key."""
@@ -103,17 +121,14 @@ class Production(Deployment):
         environ = {"AWS_ACCESS_KEY_ID": login.username, "AWS_SECRET_ACCESS_KEY": login.password}
         return await self.cli(*args, self.bucket.url, stdin=self.bucket.recovery_key, environ=environ)
 
-    async def deploy_postgres_ha(self, etcd_cluster_state: str) -> None:
-        await self._deploy_stack("postgres-ha", "pg", {"ETCD_CLUSTER_STATE": etcd_cluster_state})
-
     async def deploy_shop(self, image: str, *, check: bool = True) -> Output:
         settings = {"SHOP_IMAGE": image, "SHOP_HOST": SHOP_HOST, "SHOP_UPLOADS": str(self._uploads)}
-        return await self._deploy_stack("shop", "shop", settings, *self.shop_overrides, check=check)
+        return await self._deploy_stack(
+            "shop", settings, self.stacks / "shop/compose.yaml", *self.shop_overrides, check=check
+        )
 
-    async def _deploy_stack(
-        self, directory: str, name: str, settings: Mapping[str, str], *overrides: Path, check: bool = True
-    ) -> Output:
-        files = (f"--compose-file={file}" for file in (self.stacks / directory / "compose.yaml", *overrides))
+    async def _deploy_stack(self, name: str, settings: Mapping[str, str], *paths: Path, check: bool = True) -> Output:
+        files = (f"--compose-file={file}" for file in paths)
         return await self.cli("stack", "deploy", "--resolve-image=never", *files, name, environ=settings, check=check)
 
     @contextlib.asynccontextmanager
@@ -122,7 +137,8 @@ class Production(Deployment):
         await self.cli(
             *("service", "create", "--detach", "--name=load", "--no-resolve-image", "--volume-affinity=none"),
             f"--constraint=node.hostname=={self.control_host.name}",
-            *("--network=shop_default", "--network=pg_clients", "--secret=pg_superuser_password"),
+            "--network=shop_default",
+            *(("--network=pg_default", "--secret=pg_db_password") if self.has_cluster else ()),
             f"--mount=type=bind,src={ROOT / 'scripts'},dst=/scripts,readonly",
             f"--mount=type=bind,src={self._records},dst=/records",
             f"--env={records.SLOWDOWN_VARIABLE}={self._slowdown}",
@@ -141,33 +157,21 @@ class Production(Deployment):
         listed = await self.cli("service", "ps", "--filter=desired-state=running", "--format={{.Image}}", service)
         return set(listed.out.split())
 
-    async def patroni_members(self) -> dict[str, str]:
-        """Return the names of the running members by role: leader, sync_standby and replica."""
-        script = r"exec 3<>/dev/tcp/127.0.0.1/8008; printf 'GET /cluster HTTP/1.0\r\n\r\n' >&3; tail -1 <&3"
-        response = await self.exec("pg_patroni", "bash", "-c", script)
-        try:
-            members = json.loads(response)["members"]
-        except (ValueError, KeyError):
-            raise TrialError(f"Patroni does not list its members: {response[:200]!r}") from None
-        timelines = {member.get("timeline") for member in members}
-        found = {member["role"]: member["name"] for member in members if member.get("state") == "running"}
-        if set(found) != {"leader", "sync_standby", "replica"} or len(timelines) > 1:
-            raise TrialError(f"Patroni does not have a primary with two replicas: {members}")
-        return found
-
     async def stored_keys(self) -> dict[str, set[str]]:
         """Return the keys that are stored, for each client that writes."""
         uploads = {file.name for file in self._uploads.iterdir() if file.read_bytes() == upload_content(file.name)}
         return {
             "upload": uploads,
             "order": set(await self.shop_sql("SELECT reference FROM shop_order")),
-            "patroni": set(await self.patroni_sql("SELECT key FROM ledger")),
+            "patroni": set(await self.patroni_sql("SELECT key FROM ledger") if self.has_cluster else ()),
         }
 
     async def new_empty_starts(self) -> list[str]:
         """Return the tasks that have started on an empty volume since the last call."""
         found: set[str] = set()
         for service, message in MESSAGES.items():
+            if service == CLUSTER and not self.has_cluster:
+                continue
             logs = await self.cli("service", "logs", f"--grep={message}", service, quiet=True)
             found |= find_empty_starts(service, logs.out + logs.err)
         new = sorted(found - self._empty_starts)
@@ -179,7 +183,7 @@ class Production(Deployment):
 
         async def is_serving() -> bool:
             await asyncio.sleep(1.0)
-            return not accounting.unsteady_clients(self.operations(), time.time() - _STEADY_S)
+            return not self._unsteady_clients(time.time() - _STEADY_S)
 
         await until(is_serving, what="all clients succeed", deadline_s=RECOVERY_TIMEOUT_S)
 
@@ -192,7 +196,6 @@ class Production(Deployment):
                 await self._check_services()
                 if with_load:
                     await self._check_load(max(start_s, time.time() - _STEADY_S))
-                await self.patroni_members()
             except (TrialError, SwarmError) as error:
                 self.note(f"waiting: {error}")
                 if time.time() > start_s + timeout_s:
@@ -214,9 +217,13 @@ class Production(Deployment):
             if name in _REPLICAS and service.update_status.state in (UpdateState.UPDATING, UpdateState.PAUSED):
                 raise TrialError(f"the update of {name} has not finished: {service.update_status.message}")
 
+    def _unsteady_clients(self, since_s: float) -> dict[str, str]:
+        unsteady = accounting.unsteady_clients(self.operations(), since_s)
+        return {client: reason for client, reason in unsteady.items() if self.has_cluster or client != "patroni"}
+
     async def _check_load(self, since_s: float) -> None:
         operations = self.operations()
-        if unsteady := accounting.unsteady_clients(operations, since_s):
+        if unsteady := self._unsteady_clients(since_s):
             raise TrialError(f"clients are failing: {unsteady}")
         recent = ",".join(
             f"'{operation.key}'"

@@ -8,18 +8,16 @@ from collections.abc import AsyncIterator, Sequence
 from pathlib import Path
 from typing import Final
 
-from scripts.cluster import Node
 from scripts.trial import accounting, images
 from scripts.trial.accounting import Period, Result
 from scripts.trial.deployment import TrialError
 from scripts.trial.events import Event
 from scripts.trial.hosts import Hosts
-from scripts.trial.production import Production
+from scripts.trial.production import CLUSTER, Production
 from swarmpy.errors import SwarmError
 from tests.support.backup_servers import s3_server
 
 _FAILURES: Final = (TrialError, SwarmError, TimeoutError)
-_SWITCHOVER_ATTEMPTS: Final = 4
 
 
 async def run_trial(events: Sequence[Event], output: Path, results: list[Result], *, mesh: bool) -> None:
@@ -84,7 +82,7 @@ async def run_events(production: Production, events: Sequence[Event]) -> AsyncIt
             rerouting=accounting.rerouting(operations, loss) if loss else None,
             errors=tuple(errors),
             after_backup=len(gone.difference(lost or ())),
-            empty_starts=tuple(task for task in empty_starts if task.rpartition(".")[0] != event.empties),
+            empty_starts=tuple(empty_starts),
         )
         if lost is None:
             return
@@ -97,26 +95,8 @@ async def _prepare(production: Production, event: Event) -> None:
         await production.cli("service", "rebalance", "shop_web")
         await production.wait_until_healthy()
     if event.primary_on:
-        await _move_primary(production, event.primary_on(production))
-
-
-async def _move_primary(production: Production, host: Node) -> None:
-    """Switch over to the member on a host."""
-    tasks = await production.ready_tasks("pg_patroni")
-    (wanted,) = [f"pg-{task.slot}" for task in tasks if await production.host_of(task) is host]
-    members = await production.patroni_members()
-    if members["leader"] == wanted:
-        return
-    patronictl = ("service", "exec", "pg_patroni", "--", "patronictl", "-c", "/patroni.yml")
-    # Only the synchronous replica can take over. Restarting it passes that role to the other replica.
-    for _ in range(_SWITCHOVER_ATTEMPTS):
-        if members["sync_standby"] == wanted:
-            await production.cli(*patronictl, "switchover", "--force", f"--candidate={wanted}")
-            await production.wait_until_healthy()
-            if (await production.patroni_members())["leader"] == wanted:
-                return
-        else:
-            await production.cli(*patronictl, "restart", "--force", "pg", members["sync_standby"])
-            await production.wait_until_healthy()
-        members = await production.patroni_members()
-    raise TrialError(f"could not move Patroni's primary to {wanted}: {members}")
+        host = event.primary_on(production)
+        await production.switch_over(CLUSTER, host)
+        await production.wait_until_healthy()
+        if await production.host_of(await production.primary(CLUSTER)) is not host:
+            raise TrialError(f"could not move Patroni's primary to {host.name}")

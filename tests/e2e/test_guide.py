@@ -38,6 +38,7 @@ PAGES = (
     "logs-and-alerts",
     "team",
     "maintenance",
+    "failover",
     "production",
     "troubleshooting",
     "lost-node",

@@ -17,7 +17,7 @@ from scripts.cluster.sandbox import isolated_run
 from scripts.qualify.soak import SoakResult, soak
 from scripts.qualify.soak.actions import ACTIONS
 from scripts.qualify.soak.planted import BUGS, Bug
-from scripts.trial import images
+from scripts.trial import images, imitations
 from scripts.trial.__main__ import EXIT_INTERRUPTED, require_programs
 from scripts.trial.hosts import Hosts
 from scripts.trial.runner import running_production
@@ -43,6 +43,7 @@ def main() -> int:
     try:
         with isolated_run() as directory:
             images.base_layer()
+            imitations.build_all()
             result = asyncio.run(_run(args, bug, bug.plant(directory / "planted") if bug else ROOT, output))
     except (KeyboardInterrupt, asyncio.CancelledError):
         return EXIT_INTERRUPTED

@@ -25,7 +25,7 @@ from scripts.trial import images
 from scripts.trial.containers import running_programs
 from scripts.trial.deployment import COMMAND_TIMEOUT_S, CommandError, TrialError
 from scripts.trial.events import host_of_shop_data
-from scripts.trial.production import SHOP_HOST, Production
+from scripts.trial.production import CLUSTER, SHOP_HOST, Production
 from scripts.trial.sick_hosts import REPORT_S, containerd_stopped
 from swarmpy.client.call import DEFAULT_TIMEOUT_S
 from swarmpy.errors import SwarmError
@@ -145,7 +145,7 @@ async def _drained(production: Production, host: Node, *options: str) -> AsyncIt
         return not (await production.cli("node", "update", "--availability=active", host.name, check=False)).status
 
     try:
-        # The etcd and Patroni members cannot move, since every other host has its own. So the drain exits with 1.
+        # The cluster's members cannot move, since every other host has its own. So the drain exits with 1.
         done = await production.cli("node", "drain", "--yes", *options, host.name, check=False)
         if "no node runs pg_" not in done.err:
             raise CommandError(f"the drain did not leave the members behind: {done.err.strip()[-500:]}")
@@ -168,7 +168,7 @@ async def restart_database(production: Production, step: Step) -> None:
 
 
 async def restart_members(production: Production, step: Step) -> None:
-    await production.cli("service", "restart", "pg_patroni" if step.host else "pg_etcd")
+    await production.cli("service", "restart", CLUSTER)
 
 
 async def rotate_secret(production: Production, step: Step) -> None:

@@ -12,7 +12,7 @@ import yaml
 
 from scripts.cluster.node import NodeLocation
 from scripts.trial.images import EXAMPLE
-from scripts.trial.production import Production
+from scripts.trial.production import CLUSTER, Production
 from swarmpy.model.validate.cluster import MIN_CERT_EXPIRY_S
 from tests.support.backup_servers import write_certificates
 from tests.support.pebble import running
@@ -24,29 +24,25 @@ LOG_RETENTION_S: Final = 600
 """The log retention. It is longer than a round, so that the check for empty starts still finds the round's logs."""
 _BACKUP_KEEP: Final = "10m"
 _SCHEDULE: Final = f"*/{BACKUP_PERIOD_S // 60} * * * *"
-_MEMBERS: Final = ("pg_etcd", "pg_patroni")
 
 
 @contextlib.asynccontextmanager
 async def short_periods(production: Production) -> AsyncIterator[None]:
     """Shorten the swarm's periods during the block. The stacks are restored afterwards, unless the block raises."""
     (directory := production.hosts.root / "soak").mkdir()
-    services = production.control_host.client.services
-    policies = {name: (await services.get(name)).service.spec.backup for name in _MEMBERS}
+    policy = (await production.control_host.client.services.get(CLUSTER)).service.spec.backup
+    assert policy is not None, "the example backs up the cluster"
     async with _acme_server(directory, production.hosts.storage) as url:
         await production.cli(
             *("swarm", "update", f"--cert-expiry={MIN_CERT_EXPIRY_S:g}s", f"--log-retention={LOG_RETENTION_S}s"),
             *("--task-history-limit=2", "--snapshot-interval=500", f"--acme-directory={url}"),
             *(f"--acme-ca-file={directory}/certificates/ca.crt", "--acme-email=admin@example.com"),
         )
-        for name in _MEMBERS:
-            await _set_backups(production, name, _SCHEDULE, _BACKUP_KEEP)
+        await _set_backups(production, CLUSTER, _SCHEDULE, _BACKUP_KEEP)
         await _override_shop(production, _write_override(directory))
         yield
         await _override_shop(production)
-        for name, policy in policies.items():
-            assert policy is not None, "the example backs up its members"
-            await _set_backups(production, name, policy.schedule, f"{policy.keep_s:.0f}s")
+        await _set_backups(production, CLUSTER, policy.schedule, f"{policy.keep_s:.0f}s")
         await production.cli("swarm", "update", "--acme-email=")
 
 

@@ -35,7 +35,7 @@ The supervisor starts a process again, the worker reconnects, a task is restarte
 _LONGER_RETRIES_S: Final[Mapping[str, float]] = {
     Condition.BACKUP_FAILED: FIRST_RETRY_S[BackupWork.BACKUP],
     Condition.BACKUP_UNVERIFIED: FIRST_RETRY_S[BackupWork.BACKUP],
-    Condition.BACKUP_SHRUNK: BACKUP_PERIOD_S,  # a backup may catch a former primary while pg_rewind replaces its WAL
+    Condition.BACKUP_SHRUNK: BACKUP_PERIOD_S,  # only the next backup can clear it
     Condition.CONTROL_LOOP_FAILED: control_loops.RECOVERY_S,
     Condition.BACKGROUND_WORK_FAILED: STABLE_S,  # a process that is killed again and again has crashed
 }
@@ -52,7 +52,7 @@ MIN_RECURRENCE_S: Final = (
     max(ACME_LIFETIME_S, 2 * BACKUP_PERIOD_S, LOG_RETENTION_S + archive.CHECK_INTERVAL_S) + RECOVERY_S
 )
 """The shortest soak in which a certificate, a backup or a kept log can become overdue."""
-VOLUMES: Final = ("shop_db", "shop_redis", *(f"pg_{name}-{slot}" for name in ("etcd", "pg") for slot in (1, 2, 3)))
+VOLUMES: Final = ("shop_db", "shop_redis", "pg_db")
 _TRACEBACK: Final = re.compile(r"Traceback \(most recent call last\)")
 _GRPC_AT_EXIT: Final = re.compile(
     r'  File ".*", line \d+, in grpc\._cython\.cygrpc\._schedule_rpc_coro\nasyncio\.exceptions\.CancelledError'

@@ -16,7 +16,7 @@ import psycopg2
 
 from scripts.trial.load.records import GIVE_UP_S, LoadClient, run
 
-_PRIMARY: Final = "host=pg-1,pg-2,pg-3 user=postgres target_session_attrs=read-write connect_timeout=2 keepalives=0"
+_PRIMARY: Final = "host=pg_db user=postgres connect_timeout=2 keepalives=0"
 
 
 class Ledger:
@@ -62,5 +62,7 @@ class RedisPing:
 
 
 if __name__ == "__main__":
-    ledger = Ledger(Path("/run/secrets/pg_superuser_password").read_text())
-    run([LoadClient("patroni", 0.25, ledger.insert), LoadClient("redis", 0.25, RedisPing().ping)], Path(sys.argv[1]))
+    clients = [LoadClient("redis", 0.25, RedisPing().ping)]
+    if (secret := Path("/run/secrets/pg_db_password")).exists():
+        clients.append(LoadClient("patroni", 0.25, Ledger(secret.read_text()).insert))
+    run(clients, Path(sys.argv[1]))

@@ -26,8 +26,8 @@ class Visitor:
     it cannot connect. It never repeats a request.
     """
 
-    def __init__(self, name: str, ca_file: str, addresses: Sequence[str]) -> None:
-        self._name = name
+    def __init__(self, name: str, ca_file: str, addresses: Sequence[str], timeout_s: float = GIVE_UP_S) -> None:
+        self._name, self._timeout_s = name, timeout_s
         self._tls = ssl.create_default_context(cafile=ca_file)
         self._addresses = list(addresses)
         self._failed_at_s = dict.fromkeys(addresses, 0.0)
@@ -42,16 +42,19 @@ class Visitor:
     def order(self, key: str) -> None:
         self._request("POST", f"/orders/{key}")
 
+    def add_note(self, key: str) -> None:
+        self._request("POST", "/", f"text={key}".encode(), "application/x-www-form-urlencoded")
+
     def upload(self, key: str) -> None:
         """Upload a file, and download it again, usually from another replica."""
         self._request("PUT", f"/uploads/{key}", upload_content(key))
         if self._request("GET", f"/uploads/{key}") != upload_content(key):
             raise ValueError("the download differs from the upload")
 
-    def _request(self, method: str, path: str, body: bytes | None = None) -> bytes:
+    def _request(self, method: str, path: str, body: bytes | None = None, content_type: str = "text/plain") -> bytes:
         connection = http.client.HTTPConnection(self._name)
         with self._connect() as connection.sock:
-            connection.request(method, path, body, {"Host": self._name})
+            connection.request(method, path, body, {"Host": self._name, "Content-Type": content_type})
             response = connection.getresponse()
             content = response.read()
         if response.status >= HTTPStatus.MULTIPLE_CHOICES:
@@ -68,7 +71,7 @@ class Visitor:
                 self._failed_at_s[address] = time.time()
                 errors.append(f"{address}: {error}")
             else:
-                plain.settimeout(GIVE_UP_S)
+                plain.settimeout(self._timeout_s)
                 _detect_lost_host(plain)
                 return self._tls.wrap_socket(plain, server_hostname=self._name)
         raise ConnectionError("; ".join(sorted(errors)))

@@ -108,10 +108,10 @@ def test_a_restore_excuses_only_its_clients_writes_after_the_backup():
 
 def test_empty_starts_are_counted_by_task():
     log = (
-        "pg_etcd.1.aaa@node1    | I | etcdserver: starting member 1f in cluster 2e\n"
-        "pg_etcd.1.bbb@node1    | I | etcdserver: restarting member 1f in cluster 2e\n"
+        "pg_db.1.aaa@node1    | INFO: member: no member has a database, so this member creates one\n"
+        "pg_db.1.bbb@node1    | INFO: member: ready, as the primary\n"
     )
-    assert find_empty_starts("pg_etcd", log * 2) == {"pg_etcd.1.aaa"}
+    assert find_empty_starts("pg_db", log * 2) == {"pg_db.1.aaa"}
 
 
 def test_record_that_is_still_being_written_is_not_read(tmp_path):

@@ -13,10 +13,14 @@ from swarmpy.compose.files.load import load
 
 @pytest.mark.parametrize(
     ("directory", "services"),
-    [("shop", {"web", "worker", "nightly", "db", "redis"}), ("postgres-ha", {"etcd", "patroni"})],
+    [("shop", {"web", "worker", "nightly", "db", "redis"}), ("../postgres-cluster", {"db"})],
 )
 def test_stack_loads_without_warnings(directory, services):
-    loaded = load([str(EXAMPLE / directory / "compose.yaml")], {"SHOP_UPLOADS": "/srv/uploads"}, stdin=io.StringIO)
+    loaded = load(
+        [str(EXAMPLE / directory / "compose.yaml")],
+        {"SHOP_UPLOADS": "/srv/uploads", "COMPOSE_PROJECT_NAME": "example"},
+        stdin=io.StringIO,
+    )
     stack = convert(loaded.document, "example", directory=loaded.directory, environ=loaded.variables)
     assert {service.short for service in stack.services} == services
     assert (*loaded.found, *stack.remarks) == ()

@@ -194,8 +194,12 @@ async def test_a_first_deploy_has_no_needless_warning_and_no_long_line(project, 
     project.shell.environ |= {"S3_ENDPOINT": "s3.example.com", "S3_BUCKET": "backups"}
     for name in re.findall(r"(pitr_\w+): \{external: true\}", (source / "compose.yaml").read_text()):
         await project.api.admin.secrets.create(SecretSpec(name=name, data=b"secret"))
-    if source.name == "notes":
+    if source.name in ("notes", "postgres-cluster"):
         await project.api.admin.secrets.create(SecretSpec(name="shop_db_password", data=b"secret"))
+    if source.name == "postgres-cluster":
+        node = project.api.store.view().get(NODES, "a")
+        third = Node(id="c", state=node.state, description=replace(node.description, hostname="c"))
+        await put(project.api.store, NODES, third)
     commit_all(project.directory)
     project.api.node_paths["a"] = {"/srv/db"}
     done = await project.run("stack deploy -d --build --resolve-image never shop")
