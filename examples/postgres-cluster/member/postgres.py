@@ -37,11 +37,6 @@ def set_passwords(members_password: str) -> None:
             cursor.execute(f"ALTER ROLE {quote_ident(role, cursor)} PASSWORD '{hashed}'")
 
 
-def checkpoint(timeout_s: int) -> None:
-    with _connect(timeout_s=timeout_s) as cursor:
-        cursor.execute("CHECKPOINT")
-
-
 def is_primary(address: str, members_password: str) -> bool:
     with _connect(host=address, user=config.REPLICATOR, password=members_password) as cursor:
         cursor.execute("SELECT WHERE NOT pg_is_in_recovery()")
@@ -72,9 +67,9 @@ def _command_lines() -> list[str]:
 
 
 @contextlib.contextmanager
-def _connect(timeout_s: int = 5, **login: str) -> Iterator[Any]:
+def _connect(**login: str) -> Iterator[Any]:
     login = login or {"host": str(layout.SOCKETS), "user": config.superuser()}
-    options = f"-c statement_timeout={timeout_s}s -c default_transaction_read_only=off"
+    options = "-c statement_timeout=5s -c default_transaction_read_only=off"
     try:
         connection = psycopg2.connect(
             dbname="postgres", connect_timeout=3, tcp_user_timeout=5000, options=options, **login

@@ -1,6 +1,5 @@
 """The life of a member: it joins etcd, starts Patroni, and watches both until it is stopped."""
 
-import functools
 import json
 import logging
 import os
@@ -19,7 +18,6 @@ T = TypeVar("T")
 log = logging.getLogger("member")
 
 _POLL_S = 1.0
-_CHECKPOINT_TIMEOUT_S = 60
 
 
 class Supervisor:
@@ -51,7 +49,9 @@ class Supervisor:
             self._start_patroni()
             self._watch(password)
         finally:
-            self._hand_over()
+            # A primary's Patroni hands over by releasing its lock once the standbys have all writes. That needs etcd.
+            self._stop("patroni")
+            self._stop("etcd")
 
     def _request_stop(self, *_: object) -> None:
         self._is_stopping = True
@@ -82,7 +82,7 @@ class Supervisor:
             self._report(status.why_not_ready(current) or f"ready, as the {current['role']}")
             is_primary = current.get("role") == "primary" and current.get("state") == "running"
             if is_primary and not has_set_passwords:
-                has_set_passwords = _attempt("set the passwords", functools.partial(postgres.set_passwords, password))
+                has_set_passwords = _set_passwords(password)
             elif current.get("role") == "replica":
                 has_set_passwords = False
             if is_primary or current.get("replication_state") == "streaming":
@@ -106,14 +106,6 @@ class Supervisor:
             files.mark(layout.REBUILDING)
             log.warning("%s, so it is rebuilt; its old data is in %s", reason, files.set_database_aside())
 
-    def _hand_over(self) -> None:
-        """Stop Patroni, which releases the primary's lock once the standbys have all writes. That needs etcd."""
-        if status.patroni_status().get("role") == "primary":
-            # Clients can still write during this checkpoint, which shortens the one for which they must wait.
-            _attempt("run a checkpoint", functools.partial(postgres.checkpoint, _CHECKPOINT_TIMEOUT_S))
-        self._stop("patroni")
-        self._stop("etcd")
-
     def _start_patroni(self) -> None:
         if "patroni" not in self._processes:
             self._start(["patroni", str(layout.PATRONI_CONFIG)])
@@ -129,9 +121,11 @@ class Supervisor:
 
     def _pause(self) -> None:
         """Wait for the next poll, and exit if the member must stop."""
-        time.sleep(_POLL_S)
-        if self._is_stopping:
-            raise SystemExit(0)
+        deadline_s = time.monotonic() + _POLL_S
+        while time.monotonic() < deadline_s:
+            if self._is_stopping:
+                raise SystemExit(0)
+            time.sleep(0.1)  # a primary's clients are waiting from the stop signal on
         for program, process in self._processes.items():
             if process.poll() is None:
                 continue
@@ -154,11 +148,11 @@ class Supervisor:
         self._last_report = text
 
 
-def _attempt(action: str, step: Callable[[], None]) -> bool:
+def _set_passwords(password: str) -> bool:
     try:
-        step()
+        postgres.set_passwords(password)
     except OSError as error:
-        log.warning("could not %s: %s", action, error)
+        log.warning("could not set the passwords: %s", error)
         return False
     return True
 

@@ -110,6 +110,17 @@ async def update(site: Site) -> None:
         raise TrialError("the update has not replaced all members")
 
 
+async def second_stack(site: Site) -> None:
+    """Run a second cluster for a while, which must be separate from the first."""
+    await site.cli("secret", "create", "other_db_password", "-", stdin=secrets.token_hex())
+    await site.deploy("db", stack="other")
+    query = ("psql", "-U", "notes", "-Atc", "SELECT count(*) FROM pg_tables WHERE tablename = 'notes'")
+    found = (await site.cli("service", "exec", "other_db", "--", *query)).out.strip()
+    await site.cli("stack", "rm", "other")
+    if found != "0":
+        raise TrialError("the second cluster has the first one's table")
+
+
 async def rotate_password(site: Site) -> None:
     """Rotate the secret that both the database and the application use."""
     await site.cli("secret", "rotate", "notes_db_password", "-", stdin=secrets.token_hex())
@@ -208,6 +219,7 @@ EVENTS: Final[dict[str, Callable[[Site], Awaitable[str | None]]]] = {
     "cold-start": cold_start,
     "drain": drain,
     "update": update,
+    "second-stack": second_stack,
     "rotate-password": rotate_password,
     "damage-standby": damage_standby,
     "replace-server": replace_server,

@@ -60,14 +60,14 @@ class Site(Deployment):
         (self.project / "db.yaml").write_text(yaml.safe_dump({"services": {"db": override}}))
         self.members = 3 if variant == "compose.yaml" else 1
 
-    async def deploy(self, *services: str) -> Output:
+    async def deploy(self, *services: str, stack: str = "notes") -> Output:
         options = (
             "--build",
             "--builder=buildah",
             "--resolve-image=never",
             f"--compose-file={self.project}/compose.yaml",
         )
-        return await self.cli("stack", "deploy", *options, "notes", *services, environ=imitations.BUILD_ENVIRON)
+        return await self.cli("stack", "deploy", *options, stack, *services, environ=imitations.BUILD_ENVIRON)
 
     async def open_bucket(self, *args: str) -> Output:
         login = self.bucket.credentials
