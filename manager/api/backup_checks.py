@@ -8,12 +8,9 @@ from swarmpy.manager.access.visibility import unfiltered, visible
 from swarmpy.manager.backups.targets import all_targets
 from swarmpy.manager.store.tables import BACKUPS
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.changes.protection import check_retention, protection_warnings
 from swarmpy.model.storage.mount_records import mounts_of
-from swarmpy.model.workload.service import Service
-from swarmpy.model.workload.update_defaults import has_new_image_for_data
 
 
 def check_backups(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec, deploy_id: str) -> list[str]:
@@ -42,20 +39,6 @@ def backup_warnings(view: StoreView, before: ServiceSpec | None, spec: ServiceSp
                 fix = "set --backup-schedule or `x-swarmpy.backup`"
                 return [*warnings, f"volume {status.volume} used to be backed up, but is not now: {fix}"]
     return warnings
-
-
-def unsaved_update_warnings(view: StoreView, service: Service, spec: ServiceSpec) -> list[str]:
-    """Return a warning if a service gets a new third-party image without a backup being made first.
-
-    Only `stack deploy` makes such a backup.
-    """
-    if not service.stack or not has_new_image_for_data(service.spec, spec):
-        return []
-    users = DataUsers(view, ())
-    backed_up = (other for other in stack_services(view, service.stack) if other.spec.backup)
-    if not any(users.may_use(spec, other) for other in backed_up):
-        return []
-    return ["no backup was made before this new image, which may migrate data: `swarmpy stack deploy` makes one first"]
 
 
 def _unknown_target(view: StoreView, before: ServiceSpec | None, spec: ServiceSpec) -> str:

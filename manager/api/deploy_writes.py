@@ -8,7 +8,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.manager.access.authentication import deploy_author
 from swarmpy.manager.access.caller import acting_as
 from swarmpy.manager.access.visibility import unfiltered
@@ -149,6 +149,8 @@ class DeployWriter:
             spec = spec_after_rollback(tx, None, spec, _sub_paths(tx, deploy))
         elif kind not in (DeployEventKind.RELEASED, DeployEventKind.PROTECTED) and staged.desired is not None:
             options = options._replace(auth=staged.desired.auth, source=staged.desired.source)
+        if deploy.run.is_update and old is not None and old.spec_revision != deploy.services[0].spec_revision:
+            raise precondition("the service was changed during the backup: repeat the update")
         if old is None:
             new, warnings = create_service(tx, new_id(self._random_bytes), spec, options, now_s)
         else:

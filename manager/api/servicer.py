@@ -334,7 +334,7 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             levels = required_levels(replace(self._services.get(request.service_id).spec, omitted=None))
             _refuse_old_client(any(level > request.client_level for _, level in levels))
         spec, empty_directories = (None, ()) if request.rollback else await self._examined_spec(request)
-        service, warnings = await self._services.update(
+        service, warnings, waits_for = await self._services.update(
             request.service_id,
             request.version,
             spec,
@@ -345,8 +345,11 @@ class ControlServicer(control_pb2_grpc.ControlServicer):
             source=_source(request),
             allow_regressions=request.allow_regressions,
             empty_directories=empty_directories,
+            skip_backup=request.skip_backup,
         )
-        return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings)
+        if waits_for and request.client_level < features.LEVEL:  # COMPAT(0.11.0): it would report the old version
+            raise precondition(f"the update {waits_for}, and continues without this client: upgrade it to follow that")
+        return pb.UpdateServiceResponse(service=_service_to_proto(service), warnings=warnings, waits_for=waits_for)
 
     async def _examined_spec(
         self, request: pb.CreateServiceRequest | pb.UpdateServiceRequest

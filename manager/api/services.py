@@ -12,7 +12,6 @@ from swarmpy.errors import precondition
 from swarmpy.manager.access.admission import confine_spec
 from swarmpy.manager.access.visibility import unfiltered
 from swarmpy.manager.alerts.unsaved_files import check_rescue_limit
-from swarmpy.manager.api.backup_checks import unsaved_update_warnings
 from swarmpy.manager.api.credentials import (
     stored_credentials,
 )
@@ -27,6 +26,7 @@ from swarmpy.manager.api.rollout_checks import (
     rollback_warnings,
 )
 from swarmpy.manager.api.rollouts import control_update
+from swarmpy.manager.api.saved_updates import BackupNeededError, begin_update, needs_backup, update_id, update_progress
 from swarmpy.manager.api.service_checks import service_warnings
 from swarmpy.manager.api.service_writes import (
     WriteOptions,
@@ -43,11 +43,12 @@ from swarmpy.manager.policy.history import keep_rotations
 from swarmpy.manager.policy.rebalance import RebalancePlan, rebalance_blocker, start_rebalance
 from swarmpy.manager.policy.restored_policy import undo_warnings
 from swarmpy.manager.store.interface import Transactor
-from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, STACK_DEPLOYS, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.checks.project_files import check_lone_rollback
 from swarmpy.manager.volumes.transitions import give_up_missing_data
+from swarmpy.model.deploys.deploy_run import DesiredService
 from swarmpy.model.reports.stats_report import StatsReport
 from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
@@ -122,8 +123,11 @@ class ServicesApi:
         source: SourceRevision | None = None,
         allow_regressions: bool = False,
         empty_directories: Collection[str] = (),
-    ) -> tuple[Service, list[str]]:
+        skip_backup: bool = False,
+    ) -> tuple[Service, list[str], str]:
         """Replace a service's spec, or roll back to the previous one if `spec` is None.
+
+        Return the service, the warnings, and what the update still waits for: see `saved_updates.py`.
 
         Args:
             version: the service version that the change is based on.
@@ -152,15 +156,21 @@ class ServicesApi:
                 return restored
             baseline = Baseline(allows_regressions=True) if allow_regressions else None
             options = WriteOptions(auth, deploy_id, take_routes, source, baseline, empty_directories)
-            unsaved = unsaved_update_warnings(tx, service, spec)
             updated, warnings[:] = update_service(tx, service, spec, options, now_s)
             if updated.spec_version != service.spec_version:
                 check_rescue_limit(tx, self._reports(), [service])
-            warnings.extend(unsaved)
+            if not (skip_backup or deploy_id) and needs_backup(tx, service, spec):
+                desired = DesiredService(spec, auth=auth, source=source)
+                raise BackupNeededError(partial(begin_update, request_id, service, desired, allow_regressions, now_s))
             return updated
 
-        service = await self._store.update(change, request_id=request_id)
-        return service, [*warnings, *service_warnings(self._store.view(), service.spec)]
+        while (deploy := self._store.view().get(STACK_DEPLOYS, update_id(request_id))) is None:
+            try:
+                service = await self._store.update(change, request_id=request_id)
+                return service, [*warnings, *service_warnings(self._store.view(), service.spec)], ""
+            except BackupNeededError as needed:
+                await self._store.update(needed.args[0])
+        return self.get(service_id), *update_progress(deploy)
 
     async def restart(self, ref: str, request_id: str) -> tuple[Service, list[str]]:
         """Replace all tasks of a service with ones that keep their containers' files, or run a job again."""

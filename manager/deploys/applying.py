@@ -67,6 +67,8 @@ def next_step(state: DeployState) -> Step:
             return state.waiting(
                 f"waits until deploy {earlier.number} has restored the services that it removed", blocks_detach=True
             )
+    if state.run.is_update:
+        return backing_up.next_step(state) or _update(state)
     if (first := backing_up.next_step(state) or regressions.record(state)) is not None:
         return first
     pending = set(state.pending)
@@ -83,6 +85,14 @@ def next_step(state: DeployState) -> Step:
     if failed := [name for name, found in results.items() if found.result is DeployResult.FAILED]:
         return _failed(state, failed, results[failed[0]].message)
     return _remove_unused(state) or state.ended(DeployResult.SUCCEEDED, "")
+
+
+def _update(state: DeployState) -> Step:
+    """Store a single update's spec as it was sent. From then on, only the service's own policy judges and undoes it."""
+    if not state.pending:
+        return replace(with_run(state.deploy, phase=DeployPhase.DONE), is_submitted=True)
+    (name,), baseline = state.pending, regressions.ALLOWED if state.run.allows_regressions else None
+    return Write(DeployEvent(DeployEventKind.UPDATED, name), state.desired(name).spec, baseline=baseline)
 
 
 def remaining_removals(state: DeployState) -> list[Service]:

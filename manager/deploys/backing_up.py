@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -27,7 +28,7 @@ from swarmpy.manager.deploys.steps import DeployState, Step, Write, with_events,
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
 from swarmpy.manager.policy.history import earlier_versions
-from swarmpy.manager.policy.restore_points import retried_point
+from swarmpy.manager.policy.restore_points import retried_point, stack_deploys
 from swarmpy.manager.policy.update_policy import is_rollback_target
 from swarmpy.manager.store.limits import MAX_CHANGES
 from swarmpy.manager.store.tables import BACKUPS, TASKS
@@ -49,13 +50,15 @@ from swarmpy.model.workload.update_defaults import has_new_image_for_data
 from swarmpy.util.suppress import suppress_code
 from swarmpy.util.units import human_bytes
 
+_SERIES_GAP_S: Final = 30.0
+
 
 def next_step(state: DeployState) -> Step | None:
     """Return the next step of the backups; None once the deploy may change services."""
     if state.latest or state.run.is_backed_up:
         return None
     updated = [name for name in state.pending if _gets_new_image(state, name)]
-    retried = retried_point(state.view, state.deploy.stack, state.pending)
+    retried = retried_point(state.view, state.deploy.stack, state.pending) or _preceding_point(state)
     if not updated or state.run.skips_backup:
         return None if retried is None else with_run(state.deploy, restore_point=retried, is_backed_up=True)
     services = stack_services(state.view, state.deploy.stack)
@@ -66,6 +69,15 @@ def next_step(state: DeployState) -> Step | None:
     if not owners and retried is None:
         return None
     return _turn_on_backups(state, owners) or _back_up(state, owners, point, retried)
+
+
+def _preceding_point(state: DeployState) -> RestorePoint | None:
+    """Return the restore point of the single update right before this one, as in `docker stack deploy`."""
+    for deploy in stack_deploys(state.view, state.deploy.stack)[1:2] if state.run.is_update else ():
+        is_series = not deploy.overlaps(state.deploy) and state.deploy.created_at - deploy.updated_at < _SERIES_GAP_S
+        if deploy.run is not None and not deploy.run.digest and is_series:
+            return deploy.run.restore_point
+    return None
 
 
 def _gets_new_image(state: DeployState, name: str) -> bool:
@@ -97,7 +109,7 @@ def _turn_on_backups(state: DeployState, owners: Sequence[Service]) -> Write | N
     """If the new spec turns on backups, apply only those settings before the new image. This restarts no task."""
     done = {event.name for event in state.run.events if event.kind is DeployEventKind.PROTECTED}
     for service in owners:
-        if service.name not in state.pending or service.name in done:
+        if service.name not in state.pending or service.name in done or state.run.is_update:
             continue
         spec = keep_backups(state.desired(service.name).spec, service.spec)
         if spec is not service.spec and is_rollback_target(service):  # any write would resume a paused update
@@ -158,11 +170,12 @@ def _back_up(state: DeployState, owners: Sequence[Service], point: RestorePoint,
 
 
 def _failed(state: DeployState, volume: str, service: Service, error: str) -> StackDeploy:
-    fix = "Fix that and deploy again"
+    fix = "Fix that and try again"
     if service.name in state.pending and state.desired(service.name).spec.backup not in (None, service.spec.backup):
         fix = f"It ran with the deployed backup settings of {service.name}: deploy the new ones without any new image"
     cause = f"the backup of volume {volume} failed: {error[: MAX_MESSAGE_LENGTH // 2]}"
-    message = f"{cause}; no service was changed. {fix}, or add --no-backup"
+    skip = "use `swarmpy service update --no-backup`" if state.run.is_update else "add --no-backup"
+    message = f"{cause}; no service was changed. {fix}, or {skip}"
     return finished(state.deploy, DeployResult.FAILED, message, state.now_s)
 
 

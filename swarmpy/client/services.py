@@ -49,6 +49,7 @@ _PLAN_TIMEOUT_S: Final = 60.0
 """The time that a plan gets beyond a normal call, since the managers query every node for the bind mounts."""
 CONNECT_WAIT_S: Final = 30.0
 
+_BACKUP_POLL_S: Final = 0.5
 _MODIFY_ATTEMPTS: Final = 4
 
 
@@ -111,14 +112,18 @@ class Services:
         take_routes: bool = False,
         source: SourceRevision | None = None,
         allow_regressions: bool = False,
+        skip_backup: bool = False,
+        show: Callable[[str], None] = lambda waits_for: None,
     ) -> ServiceWriteResult:
-        """Replace a service's spec. `service` is the object as last read.
+        """Replace a service's spec, after a backup if a new image may migrate data. `service` is as last read.
 
         Args:
             auth: registry credentials for pulling the image; None keeps the previous ones.
             deploy_id: as in `create`.
             take_routes, source: as in `create`.
             allow_regressions: accept a version that stops doing what the previous one did.
+            skip_backup: make no such backup.
+            show: called with each new phrase, such as `waits for the backup of volume db`.
 
         Raises:
             SwarmError: OUT_OF_SEQUENCE if the service has changed since it was read.
@@ -132,13 +137,19 @@ class Services:
             client_level=features.LEVEL,
             knows_at_most_one=True,  # COMPAT(0.11.0): managers of 0.9.0 take a client without it for an old one
             allow_regressions=allow_regressions,
+            skip_backup=skip_backup,
         )
         fill(request.spec, spec)
         if auth is not None:
             fill(request.auth, auth)
         if source is not None:
             fill(request.source, source)
-        return await self._update(request, timeout_s)
+        shown = ""
+        while (response := await self._call(self._stub.UpdateService, request, timeout_s)).waits_for:
+            if response.waits_for != shown:
+                show(shown := response.waits_for)
+            await self._call.clock.sleep(_BACKUP_POLL_S)
+        return _to_write_result(response)
 
     async def rollback(
         self, service: Service, *, timeout_s: float | None = None, to: int | None = None
@@ -156,9 +167,6 @@ class Services:
         request = pb.UpdateServiceRequest(
             request_id=self._call.request_id(), service_id=service.id, version=service.version, rollback=True
         )
-        return await self._update(request, timeout_s)
-
-    async def _update(self, request: pb.UpdateServiceRequest, timeout_s: float | None) -> ServiceWriteResult:
         return _to_write_result(await self._call(self._stub.UpdateService, request, timeout_s))
 
     async def history(self, ref: str, *, timeout_s: float | None = None) -> tuple[HistoryEntry, ...]:

@@ -174,6 +174,9 @@ async def test_an_update_is_rolled_back_with_a_backup_that_would_have_expired(tm
         assert (table.read_text(), (data_dir(node, kept) / "table").read_text()) == ("as it was", "migrated")
         assert (await swarm.client.services.get("shop_db")).service.spec.task.container.image == IMAGE
 
+        updated = await run(node, "service", "update", "-d", "--no-resolve-image", "--image", "next:2", "shop_db")
+        assert "waits for" in updated.err and (await swarm.client.deploys.list("shop"))[0].run.restore_point.backups
+
 
 SERVER = "#!/bin/sh\ntouch /data/db/WiredTiger /data/db/$HOSTNAME-$RANDOM.lock\nexec httpd -f -p 27017\n"
 DATABASE_STACK = """

@@ -392,13 +392,89 @@ async def test_the_plan_names_an_outside_service_that_mounts_the_volume(world):
     assert plan.stopped == ("app_db", "app_wiki", "reports")
 
 
+def connected(*services):
+    """Outside a deploy, no dependencies are known, so only a network shows who may use a database."""
+    return [with_task(one, networks=(NetworkAttachment(target="host"),)) for one in services]
+
+
+def update(world, desired, caller=ADMIN, **options) -> asyncio.Future:
+    """Start to give a service another image, as every client but `stack deploy` does."""
+    old = world.cluster.service(desired.spec.name)
+    spec = with_container(replace(desired, spec=old.spec), image=desired.spec.task.container.image).spec
+    return asyncio.ensure_future(connect(world.cluster, caller).services.update(old, spec, **options))
+
+
+@pytest.mark.parametrize("kills_leader", [False, True])
 @scenario
-async def test_an_update_outside_a_deploy_warns_that_it_has_no_backup(world):
-    await deployed(world, db(), wiki(1))
-    old = world.cluster.service("app_db")
-    spec = to_proto(replace(old.spec, task=db(2).spec.task))
-    response = await world.cluster.call(ADMIN, "UpdateService", service_id=old.id, version=old.version, spec=spec)
-    assert any("no backup was made" in warning for warning in response.warnings)
+async def test_a_series_of_single_updates_has_one_way_back(world, kills_leader):
+    app, waits = await deployed(world, *connected(db(), wiki(1)), place=True), []
+    updating = update(world, wiki(2), show=waits.append)
+    await world.until(lambda: ("save", DATA) in world.target.calls)
+    assert app.numbers["wiki"] == 1 and not updating.done()
+    if kills_leader:
+        await world.cluster.stop_leader()
+        await world.cluster.elect_leader()
+    written = await world.cluster.during(updating)
+    assert written.service.spec_version == 2 and "waits for the backup of volume app_data" in waits
+    await world.cluster.during(update(world, db(2)))
+    await world.until(lambda: app.latest.result is SUCCEEDED)
+    assert (await app.return_with_data()).result is SUCCEEDED
+    assert app.numbers == {"db": 1, "wiki": 1} and app.has_returned()
+
+
+@scenario
+async def test_a_failed_backup_refuses_a_single_update_and_one_flag_skips_it(world):
+    app = await deployed(world, *connected(db(), wiki(1)), place=True)
+    world.target.refusals["save"] = precondition("no space left on device")
+    command = (
+        "service",
+        "update",
+        "-d",
+        "--no-resolve-image",
+        "--image",
+        wiki(2).spec.task.container.image,
+        "app_wiki",
+    )
+    refused = await run_command(world.cluster, *command)
+    assert refused.status == 1 and "no space left" in refused.output and "update --no-backup" in refused.output
+    assert app.numbers["wiki"] == 1
+    assert (await run_command(world.cluster, *command, "--no-backup")).status == 0 and app.numbers["wiki"] == 2
+
+
+@pytest.mark.parametrize("meanwhile", ["image", "scale", "deploy", "cancel"])
+@scenario
+async def test_a_change_during_the_backup_of_a_single_update_wins(world, meanwhile):
+    app = await deployed(world, *connected(db(), wiki(1)), place=True)
+    first = update(world, wiki(2))
+    await world.until(lambda: ("save", DATA) in world.target.calls)
+    match meanwhile:
+        case "image":
+            await world.cluster.during(update(world, wiki(3)))
+        case "scale":
+            await world.change("app_wiki", mode=ServiceMode(replicas=2))
+        case "deploy":
+            await app.deploy(*app.on_nodes(*connected(db(), wiki(3))))
+        case "cancel":
+            await run_command(world.cluster, "operation", "cancel", "deploy/app/2")
+    with pytest.raises(SwarmError, match="the update of service app_wiki was not made"):
+        await world.cluster.during(first)
+    assert app.numbers["wiki"] == (3 if meanwhile in ("image", "deploy") else 1)
+
+
+@scenario
+async def test_a_deployer_and_a_service_outside_stacks_get_the_backup_too(world):
+    grants = (Grant(Role.DEPLOYER, (APP,)),)
+    await put(world.cluster.store, TOKENS, Token(id="t", name="ci", grants=grants))
+    deployer, app = Principal("token:ci", grants, "t"), Updates(world)
+    await world.add_target()
+    await app.deploy(db(), caller=deployer)
+    await world.cluster.during(update(world, db(2), deployer))
+    assert len(world.target.points[DATA]) == 1 and app.numbers["db"] == 2
+    alone = ready_made("alone", 1, volume="alone", backup=BY_HAND)
+    await world.cluster.call(ADMIN, "CreateService", spec=to_proto(alone.spec))
+    await world.cluster.wait(15)
+    await world.cluster.during(update(world, ready_made("alone", 2)))
+    assert len(world.target.points["app_alone"]) == 1 and world.cluster.service("app_alone").spec_version == 2
 
 
 async def stop_wiki(world) -> None:

@@ -1866,6 +1866,7 @@ class UpdateServiceRequest(_message.Message):
     IN_DEPLOY_FIELD_NUMBER: _builtins.int
     KNOWS_AT_MOST_ONE_FIELD_NUMBER: _builtins.int
     ALLOW_REGRESSIONS_FIELD_NUMBER: _builtins.int
+    SKIP_BACKUP_FIELD_NUMBER: _builtins.int
     CLIENT_LEVEL_FIELD_NUMBER: _builtins.int
     request_id: _builtins.str
     service_id: _builtins.str
@@ -1882,6 +1883,8 @@ class UpdateServiceRequest(_message.Message):
     """COMPAT(0.11.0): managers of 0.9.0 refuse a spec without it"""
     allow_regressions: _builtins.bool
     """do not judge the version against what worked before"""
+    skip_backup: _builtins.bool
+    """make no backups before a ready-made image changes"""
     client_level: _builtins.int
     """The client's feature level. A client may not update a service that uses a later one, since it would drop fields."""
     @_builtins.property
@@ -1909,11 +1912,12 @@ class UpdateServiceRequest(_message.Message):
         in_deploy: _builtins.str = ...,
         knows_at_most_one: _builtins.bool = ...,
         allow_regressions: _builtins.bool = ...,
+        skip_backup: _builtins.bool = ...,
         client_level: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["auth", b"auth", "source", b"source", "spec", b"spec"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "auth", b"auth", "client_level", b"client_level", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["allow_regressions", b"allow_regressions", "auth", b"auth", "client_level", b"client_level", "deploy_id", b"deploy_id", "in_deploy", b"in_deploy", "knows_at_most_one", b"knows_at_most_one", "request_id", b"request_id", "rollback", b"rollback", "service_id", b"service_id", "skip_backup", b"skip_backup", "source", b"source", "spec", b"spec", "take_routes", b"take_routes", "version", b"version"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 
@@ -1925,6 +1929,9 @@ class UpdateServiceResponse(_message.Message):
 
     SERVICE_FIELD_NUMBER: _builtins.int
     WARNINGS_FIELD_NUMBER: _builtins.int
+    WAITS_FOR_FIELD_NUMBER: _builtins.int
+    waits_for: _builtins.str
+    """set while a backup precedes the update: repeat the request until it is empty"""
     @_builtins.property
     def service(self) -> _types_pb2.Service: ...
     @_builtins.property
@@ -1934,10 +1941,11 @@ class UpdateServiceResponse(_message.Message):
         *,
         service: _types_pb2.Service | None = ...,
         warnings: _abc.Iterable[_builtins.str] | None = ...,
+        waits_for: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["service", b"service"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "warnings", b"warnings"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["service", b"service", "waits_for", b"waits_for", "warnings", b"warnings"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

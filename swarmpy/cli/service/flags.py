@@ -40,6 +40,7 @@ UPDATE_ONLY_FLAGS: Final = (
     Flag("args", "COMMAND", "Replace the arguments (for a host process, the command)"),
     Flag("force", "", "Replace all tasks even if nothing changed"),
     Flag("image", "IMAGE", "Replace the image"),
+    Flag("no-backup", "", "Make no backups before the image changes"),
     Flag("no-privileged", "", "Turn off privileged mode"),
     Flag("rollback", "", "Roll back to the previous spec"),
 )

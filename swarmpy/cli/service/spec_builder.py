@@ -24,7 +24,7 @@ from swarmpy.model.states import Runtime
 from swarmpy.parsing.pairs import merge_env, parse_env, read_env_file
 from swarmpy.registry.names import generate_service_name
 
-NON_SPEC_FLAGS: Final = ("allow-regressions", "detach", "no-resolve-image", "quiet", "resolve-image")
+NON_SPEC_FLAGS: Final = ("allow-regressions", "detach", "no-backup", "no-resolve-image", "quiet", "resolve-image")
 """Flags that do not affect the spec."""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import click
@@ -51,7 +52,9 @@ def update(session: Session, /, ref: str, **values: Any) -> None:
         wanted = await (resolver.resolve_again(spec, service.spec) if flags.any("image") else resolver.refresh(spec))
         auth = await resolver.credentials(wanted)
         is_allowed = flags.enabled("allow-regressions")
-        written = await client.services.update(service, wanted, auth=auth, allow_regressions=is_allowed)
+        write = partial(client.services.update, allow_regressions=is_allowed, skip_backup=flags.enabled("no-backup"))
+        with session.if_interrupted("The update may continue in the background: see `swarmpy operation ls`."):
+            written = await write(service, wanted, auth=auth, show=lambda wait: session.warn(f"The update {wait}."))
         if auth is None and not is_allowed:
             print_if_unchanged(session, service, written.service)
         return written

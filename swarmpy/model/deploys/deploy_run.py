@@ -141,6 +141,11 @@ class DeployRun(Model, frozen=True):
     failing_since: float = 0.0
     dependencies: tuple[SavedService, ...] = ()  # COMPAT(0.11.0)
 
+    @property
+    def is_update(self) -> bool:
+        """Whether it stands for an update of one service, which a client has sent outside any deploy."""
+        return self.phase is DeployPhase.APPLYING and not self.digest
+
     def latest_events(self) -> dict[str, DeployEvent]:
         """Return each service's latest event by service name, in the order in which the services first appear."""
         return {event.name: event for event in self.events if event.kind not in _REMARKS}

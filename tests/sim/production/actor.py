@@ -70,7 +70,7 @@ class Actor:
 
     async def _update(self, caller: Principal, spec: ServiceSpec, **fields):
         old = self.cluster.service(spec.name)
-        fields |= {"service_id": old.id, "version": old.version, "spec": to_proto(spec)}
+        fields |= {"service_id": old.id, "version": old.version, "spec": to_proto(spec), "skip_backup": True}
         return await self._call(caller, "UpdateService", may_refuse=self._is_barred(caller, spec.name), **fields)
 
     def _is_barred(self, caller: Principal, *services: str) -> bool:

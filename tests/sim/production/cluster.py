@@ -345,7 +345,7 @@ class SimulatedCluster:
     async def send(self, caller: Principal, method: str, request):
         """Send a request to `Service/Method`."""
         if "request_id" in request.DESCRIPTOR.fields_by_name:
-            request.request_id = str(next(self._request_ids))
+            request.request_id = request.request_id or str(next(self._request_ids))
         service, _, name = method.partition("/")
         with acting_as(replace(caller, method=f"{PACKAGE}{method}")):
             response = await getattr(self._servicers[service], name)(request, None)
