@@ -43,15 +43,15 @@ def backup_issues(observed: Observations) -> Iterator[ClusterIssue]:
 def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
     """Yield an issue for each database in a node's directory or file that no backup policy has covered or excluded."""
     for service in view.all(SERVICES):
-        paths = mounts_of(service.spec.task).binds
         has_policy = service.spec.backup is not None
-        may_have_data = paths and (has_policy or is_database(service.spec) or any(map(is_database_path, paths)))
-        if not may_have_data or service.spec.mode.kind.is_job:
+        if not mounts_of(service.spec.task).binds or service.spec.mode.kind.is_job:
             continue
         mounts = database_mounts(service.mounts.local) if is_database(service.spec) else []
         for data in written_data(view, service):
             is_database_file = data.claim.is_local_file and is_database_path(data.source)
-            has_database = is_database_file or (data.claim.is_local and data.record in mounts)
+            has_database = (
+                is_database_file or data.claim.has_database or (data.claim.is_local and data.record in mounts)
+            )
             if has_policy and data.omission is Omission.UNTIL_DEPLOY and data.claim.is_local:
                 what, fix = "a directory", "once the upgrade is finalized, deploy it again; or exclude the directory"
             elif not has_policy and has_database and not _is_saved(view, data.claim):
@@ -59,7 +59,8 @@ def _directory_issues(view: StoreView) -> Iterator[ClusterIssue]:
             else:
                 continue
             found = IssueAdvice(f"its data is in {data.claim.location}, which no backup covers", fix)
-            yield new_issue(Condition.BACKUP_MISSING, service, f"has no backup of {what}", found)
+            condition = Condition.BACKUP_FAILED if has_policy else Condition.BACKUP_MISSING
+            yield new_issue(condition, service, f"has no backup of {what}", found)
             break
 
 
@@ -92,8 +93,9 @@ def restore_advice(view: StoreView, claims: Iterable[VolumeClaim], now: float) -
     if not statuses:
         return None
     restore = remedies.restore_volumes(status.volume for status in statuses)
-    when = "from before it shrank" if any(status.shrinkage for status in statuses) else _age(statuses[0], now)
-    fix = f"have an admin run {restore.quoted}, which loses the writes since its backup {when}"
+    if any(status.shrinkage for status in statuses):
+        return IssueAdvice("", f"have an admin run {restore.quoted} with --backup, since the latest backup has shrunk")
+    fix = f"have an admin run {restore.quoted}, which loses the writes since its backup {_age(statuses[0], now)}"
     return IssueAdvice("", fix, (restore,))
 
 
@@ -109,12 +111,12 @@ def _status_issues(view: StoreView, owner: Owner, status: BackupStatus, now: flo
         yield issue(Condition.BACKUP_DIVERGED, owner, summary, _for_divergence(status), Severity.CRITICAL)
     if status.latest and status.shrinkage:
         yield issue(Condition.BACKUP_SHRUNK, owner, f"has much less data in {label}", _for_shrinkage(status))
-    if status.omission_error:
-        cause, _, fix = status.omission_error.partition(": ")
-        yield issue(Condition.BACKUP_MISSING, owner, f"has no backup of {label}", IssueAdvice(cause, fix))
     if error := status.problem or status.backup.error:
         found = IssueAdvice(error, f"{retry}; {last}", commands)
         yield issue(Condition.BACKUP_FAILED, owner, f"failed to back up {label}", found, since=ended_at)
+    elif status.omission_error:
+        cause, _, fix = status.omission_error.partition(": ")
+        yield issue(Condition.BACKUP_FAILED, owner, f"has no backup of {label}", IssueAdvice(cause, fix))
     elif status.image_error:
         found = IssueAdvice(status.image_error, retry, commands)
         yield issue(Condition.BACKUP_FAILED, owner, "lacks swarm images that are in use", found, since=ended_at)
@@ -175,8 +177,8 @@ def _for_divergence(status: BackupStatus) -> IssueAdvice:
 
 def _for_shrinkage(status: BackupStatus) -> IssueAdvice:
     restore, accept = remedies.restore_volumes([status.volume]), remedies.accept_backups(status.volume)
-    fix = f"if it is, have an admin run {restore.quoted}, and otherwise {accept.quoted}"
-    return IssueAdvice(status.shrinkage, f"{fix}; until then, no earlier backup expires", (restore, accept))
+    fix = f"if it is, have an admin run {restore.quoted} with --backup, and otherwise {accept.quoted}"
+    return IssueAdvice(status.shrinkage, f"{fix}; until then, no earlier backup expires", (accept,))
 
 
 def _for_overdue(status: BackupStatus, last: str) -> IssueAdvice:

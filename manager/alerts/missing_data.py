@@ -79,7 +79,7 @@ def _steps(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> Iterat
         activate = remedies.activate_node(view, node)
         yield f"to get it back on node {node.name}, first have an admin run {activate.quoted}", activate
     if (restore := restore_advice(view, claims, now)) is not None:
-        yield restore.fix, restore.remedies[0]
+        yield restore.fix, next(iter(restore.remedies), None)
     if holder is not None:
         use_copy = remedies.use_copies(view, held, holder, is_newer=False)
         yield f"to use the other copy on node {holder.name}, which may be outdated, run {use_copy.quoted}", use_copy

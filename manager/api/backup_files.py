@@ -88,7 +88,9 @@ class BackupFiles:
 
     async def _select(self, at: float, ref: str) -> BackupPoint:
         volume, now = self._volume, self._clock.now()
-        points = await restorable_points(self._calls, self._store, self._target, volume, now, is_explicit=bool(ref))
+        points = await restorable_points(
+            self._calls, self._store, self._target, volume, now, is_explicit=bool(ref), at=at
+        )
         return select_point(points, f"volume {volume} in {self._target.name}", at=at, ref=ref, now=now)
 
     def _repository(self) -> RepositoryAccess:

@@ -10,6 +10,8 @@ import msgspec
 
 from swarmpy.errors import Code, InvalidSpecError, Problem, SwarmError, precondition
 from swarmpy.manager.access.admission import check_creation
+from swarmpy.manager.access.caller import current_caller
+from swarmpy.manager.access.stacks import stack_of
 from swarmpy.manager.api.dependents import dependent_services, format_names
 from swarmpy.manager.api.paging import NamesFilter, ResultPage, name_filter, read_page
 from swarmpy.manager.api.payloads import encrypt_if_secret, uses_object
@@ -17,9 +19,10 @@ from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.route_options import check_page_is_unused
 from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import CONFIGS, SECRETS, Table
+from swarmpy.manager.store.tables import BACKUPS, CONFIGS, SECRETS, SERVICES, VOLUME_CLAIMS, Table
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.model.spec.config import Config, ConfigSpec
+from swarmpy.model.spec.payloads import ARCHIVE_LABEL
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.validate import validate_config_spec, validate_secret_spec
 from swarmpy.util.clock import Clock
@@ -93,10 +96,20 @@ def remove_config_or_secret(tx: Transaction, table: Table[T], ref: str) -> str:
         )
     if isinstance(row, Secret):
         check_secret_is_unused(tx, row.name)
+        stack = "" if current_caller().is_admin or ARCHIVE_LABEL in row.spec.labels else stack_of(row)
+        if stack and _has_data(tx, stack):
+            raise precondition(f"secret {row.name} stays, since its stack's data may need it: have an admin remove it")
     else:
         check_page_is_unused(tx, row.name)
     tx.delete(table, row.id)
     return row.id
+
+
+def _has_data(tx: Transaction, stack: str) -> bool:
+    """Return whether a stack writes to volumes or directories, or has left data or backups of any."""
+    has_left_data = any(claim.service.startswith(f"{stack.casefold()}_") for claim in tx.all(VOLUME_CLAIMS))
+    has_backups = any(status.stack == stack and status.latest for status in tx.all(BACKUPS))
+    return has_left_data or has_backups or any(service.mounts.written for service in tx.find(SERVICES, "stack", stack))
 
 
 def without_data(row: T) -> T:

@@ -202,7 +202,9 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         for volume, target in zip(volumes, targets, strict=True):
             ref = request.backup if volume in named else ""
             points.append(
-                await restorable_points(self._calls, self._store, target, volume, now, is_explicit=bool(request.backup))
+                await restorable_points(
+                    self._calls, self._store, target, volume, now, is_explicit=bool(request.backup), at=request.at
+                )
             )
             point = next((point for point in points[-1] if chosen and point.run and point.run == chosen[0].run), None)
             label = f"volume {volume} in {target.name}"

@@ -12,15 +12,16 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-from swarmpy.manager.store.tables import NODES, SERVICES
+from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
 from swarmpy.manager.volumes.written_data import data_in_use, status_of
 from swarmpy.model.cluster.node import Node, is_reachable
-from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.states import TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import LostData
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
+from swarmpy.model.workload.members import has_members
 
 JOIN_TIMEOUT_S: Final = 30.0
 
@@ -56,6 +57,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     for claim in claims.values():
         host = hosts.get(claim.node_id) if claim.is_directory else _host_with(view, claim, inventory)
         status = status_of(view, claim)
+        member = _running_member(view, claim) if status is not None and status.latest and host is None else ""
         found.append(
             LostData(
                 source=claim.source,
@@ -64,11 +66,22 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
                 old_node_name=claim.node_name,
                 node_id=host.id if host else "",
                 node_name=host.name if host else "",
-                has_backups=status is not None and bool(status.target) and not status.directory,
+                has_backups=status is not None and bool(status.target) and not (status.directory or member),
                 backup=status.volume if status is not None and status.source and status.latest else "",
+                running_member=member,
             )
         )
     return found
+
+
+def _running_member(view: StoreView, claim: VolumeClaim) -> str:
+    """Return a running replica that may be in one cluster with a claim's replica, such as `db.2`; empty if none is."""
+    services = (service for service in view.find(SERVICES, "name", claim.service) if has_members(service.spec))
+    tasks = (task for service in services for task in view.find(TASKS, "service_id", service.id))
+    slots = {
+        task.slot for task in tasks if task.state is TaskState.RUNNING and not is_lost(view.get(NODES, task.node_id))
+    }
+    return next((f"{claim.service}.{slot}" for slot in sorted(slots - {claim.slot})), "")
 
 
 def _host_with(view: StoreView, claim: VolumeClaim, inventory: Inventory) -> Node | None:

@@ -60,12 +60,19 @@ async def claim_target(
 
 
 async def restorable_points(
-    calls: BackupCalls, store: ApiStore, target: BackupTarget, volume: str, now: float, *, is_explicit: bool
+    calls: BackupCalls,
+    store: ApiStore,
+    target: BackupTarget,
+    volume: str,
+    now: float,
+    *,
+    is_explicit: bool,
+    at: float = 0.0,
 ) -> list[BackupPoint]:
     """Return the backups of a volume that a restore may choose from.
 
-    Backups that another swarm made, or that have shrunk, are included only if the user has named a backup. Raises
-    if a clone has made backups too, and no admin has chosen between the histories.
+    Backups that another swarm made, or that have shrunk, are included only if the user has named a backup. Raises if
+    only the user can choose: a clone has made backups too, or the last backup up to the time `at` has shrunk.
     """
     access = unseal_access(store.view(), target)
     repository = repository_access(access, volume)
@@ -83,16 +90,19 @@ async def restorable_points(
     if any(point.stamp is None or point.stamp.owner != identity for point in points):
         own = without_other_swarms(points, await calls.list_records(repository_access(access)), identity)
     trusted = [point for point in own if not (point.shrunk_from_bytes or point.is_rejected)]
+    last = next((point for point in reversed(own) if point.began_by(at) and not point.is_rejected), None)
+    if last is not None and last.shrunk_from_bytes:
+        raise precondition(
+            f"backup {last.short_id} of volume {volume} has shrunk, so data may have been lost before it was made: "
+            f"name it or an earlier one from `swarmpy backup ls {volume}` with --backup"
+        )
     known = status.latest if (status := view.get(BACKUPS, volume)) else None
     if known is not None and known.stamp is None and known in trusted:
         # Without stamps, only the status shows that a backup which is dated in the future was not made last.
         trusted = [point for point in trusted if point == known or point.stamp or not point.is_dated_after(now)]
     if points and not trusted:
         fix = f"to restore anyway, name a backup from `swarmpy backup ls {volume}` with --backup"
-        raise precondition(
-            f"the backups of volume {volume} in {target.name} were made by another swarm, or after the volume's data "
-            f"had shrunk: {fix}"
-        )
+        raise precondition(f"the backups of volume {volume} in {target.name} were made by another swarm: {fix}")
     return trusted
 
 

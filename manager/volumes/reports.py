@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from swarmpy.api.v1 import dispatcher_pb2 as pb
 from swarmpy.manager.store.tables import NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.view import StoreView, find_cluster
-from swarmpy.manager.volumes.location import is_orphaned
+from swarmpy.manager.volumes.location import has_data_rules, is_orphaned
 from swarmpy.manager.volumes.users import active_transfer, current_claims, is_away
 from swarmpy.model.cluster.node import Capability, Node
 from swarmpy.model.storage.volume_claim import OtherCopy, VolumeClaim, claim_id, slot_key
@@ -44,6 +44,7 @@ def report_from_proto(message: pb.LocalVolumeNames) -> VolumeReport | None:
         frozenset(message.removed),
         directories=dict(message.directories),
         files=frozenset(message.files),
+        databases=frozenset(message.databases),
     )
 
 
@@ -62,6 +63,7 @@ def with_reports(view: StoreView, claim: VolumeClaim, reports: Mapping[str, Volu
     if claim.is_directory:
         if claim.source not in report.directories:
             return claim
+        claim = replace(claim, has_database=claim.source in report.databases and has_data_rules(view))
         return replace(claim, is_local=report.directories[claim.source], is_local_file=claim.source in report.files)
     if claim.is_void and is_orphaned(view, claim):
         # The claim is about to be deleted. Do not revive it: a new volume of that name holds another service's data.

@@ -166,7 +166,11 @@ async def test_a_backup_that_has_shrunk_is_an_issue_and_is_restored_only_once_ac
         await world.cluster.call_backups(ADMIN, "AcceptVolume", volume=DATA)
         await world.cluster.wait(10)
         assert not await world.conditions()
-    await world.restore()
+    good, shrunk = world.target.points[DATA][:2]
+    if not is_accepted:
+        with pytest.raises(SwarmError, match=f"backup {shrunk.short_id} .* has shrunk.*--backup"):
+            await world.restore()
+    await world.restore(at=0 if is_accepted else good.created_at)
     assert world.transfer.backups[0].point.size_bytes == (1024 if is_accepted else 26 << 20)
 
 
@@ -178,7 +182,7 @@ async def test_a_restore_ends_the_issue_of_a_backup_that_has_shrunk(world):
     await world.cluster.wait(5)
     await world.run()
     world.target.sizes[DATA] = 26 << 20
-    await world.restore()
+    await world.restore(backup=world.target.points[DATA][0].id)
     await world.cluster.wait(120)
     assert not await world.conditions() and len(world.target.points[DATA]) == 3
 

@@ -76,7 +76,7 @@ async def test_a_large_directory_joins_when_it_is_named_and_then_stays(world):
     await world.back_up()
     assert world.saved() and await omissions(world) == {UPLOADS: "too large"}
     (issue,) = await world.cluster.issues()
-    assert issue.condition == Condition.BACKUP_MISSING and f"include: [{UPLOADS}]" in issue.fix
+    assert issue.condition == Condition.BACKUP_FAILED and f"include: [{UPLOADS}]" in issue.fix
     await world.run(work="trial")
     for policy in (replace(BY_HAND, include=(UPLOADS,)), BY_HAND):
         await world.change(backup=policy)
@@ -95,7 +95,7 @@ async def test_after_an_upgrade_a_directory_joins_at_the_next_update(world):
     await world.add_target()
     await world.run()
     assert world.saved() and await omissions(world) == {UPLOADS: "until its next deploy"}
-    assert Condition.BACKUP_MISSING in await world.conditions()
+    assert Condition.BACKUP_FAILED in await world.conditions()
     await world.change(backup=replace(BY_HAND, max_pause_s=5.0))
     await world.run()
     assert world.saved(NAME)[0] == -1

@@ -11,13 +11,15 @@ from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups.restore_source import DEPLOY_TIMEOUT_S
 from swarmpy.manager.store.tables import NODES, SECRETS, SERVICES
 from swarmpy.model.alerts.issues import Condition
-from swarmpy.model.spec.service_spec import Placement
+from swarmpy.model.spec.service_spec import Placement, ServiceMode
 from swarmpy.model.states import NodeState, VolumeAffinity
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import from_proto, to_proto
 from tests.sim.production.model import ADMIN, DATABASE, SECRET, WEB
-from tests.sim.test_backups import DUMP, BackupWorld, scenario
+from tests.sim.production.stack_releases import service
+from tests.sim.production.terminal import run_command
+from tests.sim.test_backups import BY_HAND, DUMP, BackupWorld, scenario
 from tests.sim.test_transfers import DATA
 
 
@@ -174,3 +176,19 @@ async def test_a_restore_names_the_program_that_its_loader_waits_for(world):
     assert "runc" in world.transfer.message
     world.cluster.workers[world.home].repair_runtime()
     await world.assert_runs_on_the_backup(world.home)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+@scenario
+async def test_the_recovery_of_lost_data_leaves_a_member_out_while_another_one_runs(world, replicas):
+    spec = service("etcd", 1, volume="etcd-{{.Task.Slot}}", mode=ServiceMode(replicas=replicas)).spec
+    placement = Placement(constraints=("node.role==worker",), max_replicas=1)
+    spec = replace(spec, task=replace(spec.task, placement=placement))
+    await world.cluster.call(ADMIN, "CreateService", spec=to_proto(spec))
+    await world.cluster.wait(15)
+    await world.back_up(BY_HAND, spec.name)
+    await world.lose(world.nodes_of(spec.name)[0])
+    output = (await run_command(world.cluster, "volume", "restore", "--lost", "--yes")).output
+    is_restored = any(call == "restore" and "etcd" in volume for call, volume in world.target.calls)
+    assert is_restored == (replicas == 1)
+    assert ("service abandon-data app_etcd." in output and "volume restore app_etcd-" in output) == (replicas == 3)

@@ -82,10 +82,11 @@ class Swarm(FakeCluster):
         self.recorder.set_volumes(node, VolumeReport(copies, frozenset(removed)))
         await self.settle()
 
-    async def report_directories(self, directories, files=()):
+    async def report_directories(self, directories, files=(), databases=()):
         """Let every node report whether each of these paths is a local directory."""
         for node in "abc":
-            self.recorder.set_volumes(node, VolumeReport(directories=directories, files=frozenset(files)))
+            report = VolumeReport(directories=directories, files=frozenset(files), databases=frozenset(databases))
+            self.recorder.set_volumes(node, report)
         await self.settle()
 
     async def finalize(self):

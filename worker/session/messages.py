@@ -198,6 +198,7 @@ def local_volumes(report: VolumeReport) -> pb.WorkerMessage:
         removed=report.removed,
         directories=report.directories,
         files=report.files,
+        databases=report.databases,
     )
     return pb.WorkerMessage(local_volumes=volumes)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import enum
 import os
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -17,10 +17,12 @@ from swarmpy.api.v1 import host_paths_pb2_grpc
 from swarmpy.errors import precondition
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_system_path
 from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.worker.volume.data_search import SearchRoot, find_data
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
 from swarmpy.worker.volume.mount_syscalls import mount_types
 
 _TIMEOUT_S: Final = 3.0
+_MAX_SEARCHED_FILES: Final = 2000
 
 _log = structlog.get_logger()
 
@@ -58,6 +60,23 @@ async def examine_directories(paths: Collection[str], mounts: DirectoryMountLog)
             return None
 
     return dict(zip(paths, await asyncio.gather(*map(examine, paths)), strict=True))
+
+
+async def find_databases(paths: Mapping[str, PathKind | None]) -> frozenset[str]:
+    """Return the local directories that have a database among their first files."""
+
+    def has_database(path: str) -> bool:
+        files = find_data([SearchRoot(Path(path).resolve(), "/", 0)], _MAX_SEARCHED_FILES)
+        return any(file.is_database for file in files)
+
+    found = set()
+    for path in (path for path, kind in paths.items() if kind is PathKind.LOCAL_DIRECTORY):
+        try:
+            if await run_in_dedicated_thread(partial(has_database, path), _TIMEOUT_S):
+                found.add(path)
+        except OSError as error:  # includes the timeout
+            _log.warning("directory_not_searched", path=path, error=str(error))
+    return frozenset(found)
 
 
 def is_on_file_server(path: str, mounts: Sequence[tuple[str, str]]) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from pathlib import Path
 from typing import Final
@@ -16,7 +17,7 @@ from swarmpy.model.storage.volume_copy import DirectoryWriter, VolumeCopy, Volum
 from swarmpy.util.aio.cancellation import race
 from swarmpy.util.clock import Clock
 from swarmpy.worker.concurrency.activities import attempt
-from swarmpy.worker.volume.host_paths import PathKind, examine_directories, is_on_file_server
+from swarmpy.worker.volume.host_paths import PathKind, examine_directories, find_databases, is_on_file_server
 from swarmpy.worker.volume.mount_syscalls import mount_points, mount_types
 from swarmpy.worker.volume.store import Volume, VolumeStore
 
@@ -25,6 +26,8 @@ SCAN_INTERVAL_S: Final = 15.0
 """How often all volumes are read, to notice a disk that has been mounted or unmounted."""
 USE_INTERVAL_S: Final = 300.0
 """How often the last-used time of a running replica's volumes is updated. Each update costs the managers a write."""
+FIRST_SEARCH_S, SEARCH_INTERVAL_S = 60.0, 86400.0
+"""Directories are searched for databases soon after a task mounts one, and then rarely, since that wakes disks."""
 _MOUNTINFO: Final = Path("/proc/self/mountinfo")
 
 _log = structlog.get_logger()
@@ -44,7 +47,7 @@ async def report_local_volumes(
     mounted: set[str] = set()
     examined: dict[str, PathKind | None] = {}
     reported: VolumeReport | None = None
-    scan_at_s = 0.0
+    scan_at_s, search_at_s, databases = 0.0, math.inf, frozenset[str]()
 
     def add_change(name: str) -> None:
         (mounted if name.startswith("/") else changed).add(name)
@@ -61,12 +64,15 @@ async def report_local_volumes(
                 written = written_paths()
                 examined = {path: examined[path] for path in written & examined.keys()}
                 mounted.update(written - examined.keys())
-            paths = tuple(mounted)
+            if paths := tuple(mounted):
+                search_at_s = min(search_at_s, clock.monotonic() + FIRST_SEARCH_S)
             changed.clear()
             mounted.clear()
             try:
                 with attempt(Activity.VOLUME_REPORTS):
                     examined |= await examine_directories(paths, volumes.directory_mounts)
+                    if clock.monotonic() >= search_at_s:
+                        search_at_s, databases = clock.monotonic() + SEARCH_INTERVAL_S, await find_databases(examined)
                     copies = await asyncio.to_thread(_read_copies, volumes, names)
             except (SwarmError, OSError, RuntimeError) as error:  # out of descriptors, memory or threads
                 _log.warning("volume_listing_failed", reason=str(error))
@@ -77,7 +83,7 @@ async def report_local_volumes(
                 scan_at_s = clock.monotonic() + SCAN_INTERVAL_S
             else:
                 copies |= {name: copy for name, copy in reported.copies.items() if name not in names}
-            current = _to_report(copies, volumes.removals.keys, examined, volumes.directory_writers.writers)
+            current = _to_report(copies, volumes.removals.keys, examined, volumes.directory_writers.writers, databases)
             if current != reported:
                 report(reported := current)
             await race(has_changes.wait(), clock.sleep(max(0.0, scan_at_s - clock.monotonic())))
@@ -88,10 +94,11 @@ def _to_report(
     removed: Iterable[str],
     paths: Mapping[str, PathKind | None],
     writers: tuple[DirectoryWriter, ...],
+    databases: frozenset[str],
 ) -> VolumeReport:
     directories = {path: kind is PathKind.LOCAL_DIRECTORY for path, kind in paths.items() if kind is not None}
     files = frozenset(path for path, kind in paths.items() if kind is PathKind.LOCAL_FILE)
-    return VolumeReport(copies, frozenset(removed), directories=directories, files=files, writers=writers)
+    return VolumeReport(copies, frozenset(removed), directories, files, writers, databases)
 
 
 async def record_running_uses(volumes: VolumeStore, clock: Clock, in_use: Callable[[], Collection[str]]) -> None:

@@ -874,6 +874,7 @@ class LocalVolumeNames(_message.Message):
     REMOVED_FIELD_NUMBER: _builtins.int
     DIRECTORIES_FIELD_NUMBER: _builtins.int
     FILES_FIELD_NUMBER: _builtins.int
+    DATABASES_FIELD_NUMBER: _builtins.int
     too_many: _builtins.bool
     """there are too many names, so `names` is empty"""
     has_identities: _builtins.bool
@@ -894,6 +895,10 @@ class LocalVolumeNames(_message.Message):
     def files(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
         """those of these paths that are regular files on the node's own disk"""
 
+    @_builtins.property
+    def databases(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]:
+        """the local directories in which the node has found a database"""
+
     def __init__(
         self,
         *,
@@ -904,10 +909,11 @@ class LocalVolumeNames(_message.Message):
         removed: _abc.Iterable[_builtins.str] | None = ...,
         directories: _abc.Mapping[_builtins.str, _builtins.bool] | None = ...,
         files: _abc.Iterable[_builtins.str] | None = ...,
+        databases: _abc.Iterable[_builtins.str] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "directories", b"directories", "files", b"files", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["copies", b"copies", "databases", b"databases", "directories", b"directories", "files", b"files", "has_identities", b"has_identities", "names", b"names", "removed", b"removed", "too_many", b"too_many"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

@@ -308,6 +308,7 @@ class LostData(_message.Message):
     NODE_NAME_FIELD_NUMBER: _builtins.int
     HAS_BACKUPS_FIELD_NUMBER: _builtins.int
     BACKUP_FIELD_NUMBER: _builtins.int
+    RUNNING_MEMBER_FIELD_NUMBER: _builtins.int
     source: _builtins.str
     """a volume's name, or a directory's path"""
     replica: _builtins.str
@@ -319,6 +320,8 @@ class LostData(_message.Message):
     has_backups: _builtins.bool
     backup: _builtins.str
     """the name of the backups of a directory, or of a node's copy"""
+    running_member: _builtins.str
+    """another member of the replica's cluster, because of which it is not restored"""
     def __init__(
         self,
         *,
@@ -330,10 +333,11 @@ class LostData(_message.Message):
         node_name: _builtins.str = ...,
         has_backups: _builtins.bool = ...,
         backup: _builtins.str = ...,
+        running_member: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "has_backups", b"has_backups", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "replica", b"replica", "source", b"source"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backup", b"backup", "has_backups", b"has_backups", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "replica", b"replica", "running_member", b"running_member", "source", b"source"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

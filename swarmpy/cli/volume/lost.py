@@ -63,6 +63,8 @@ async def _replaces_data(client: Client, lost: Sequence[LostData]) -> bool:
 def _describe(lost: LostData) -> str:
     if lost.node_id:
         action = f"use the data on node {lost.node_name}, which has rejoined"
+    elif lost.running_member:
+        action = f"not restored, since {lost.running_member} runs, and may have later writes"
     elif lost.backup and not lost.has_backups:
         action = "not restored, since a directory is restored only by name"
     else:
@@ -87,14 +89,17 @@ class VolumeRecovery:
         self._errors: list[str] = []
         self._volumes: dict[str, list[str]] = {}
         self._started: set[str] = set()
-        for loss in lost:
-            if loss.has_backups and not loss.node_id:
+        for loss in (loss for loss in lost if not loss.node_id):
+            restore = f"`{session.command_prefix} volume restore {loss.backup or loss.source}`"
+            abandon = f"`{session.command_prefix} service abandon-data {loss.replica}`"
+            if loss.has_backups:
                 self._volumes.setdefault(loss.replica, []).append(loss.backup or loss.source)
-            elif loss.backup and not loss.node_id:
-                restore = f"`{session.command_prefix} volume restore {loss.backup}`"
+            elif loss.running_member:
+                fix = f"if it gets its data from the other replicas, run {abandon}; otherwise, {restore}"
+                self._errors.append(f"{loss.replica} was not restored: {fix}")
+            elif loss.backup:
                 self._errors.append(f"{loss.replica} waits for directory {loss.source}: {restore} restores it")
-            elif not loss.node_id:
-                abandon = f"`{session.command_prefix} service abandon-data {loss.replica}`"
+            else:
                 self._errors.append(f"{loss.source} has no backup: {abandon} starts without it")
 
     async def run(self) -> list[str]:

@@ -151,12 +151,6 @@ async def _preview(session: Session, client: Client, volumes: Sequence[str], opt
         f"{volume} returns to its state of {describe_age(session, backup.point)}, without the writes since then"
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True)
     ]
-    statuses = () if options["backup"] or options["at"] else await client.backups.list()
-    saved = {backup.volume for backup in transfer.backups}
-    shrunk = (status.name for status in statuses if status.id in saved and status.shrinkage)
-    effects += (
-        f"the newest backups of {volume} are skipped, since they have shrunk: see --backup" for volume in shrunk
-    )
     effects += [*at_stake, *(f"{replica} is stopped briefly" for replica in plan.replicas)]
     # Pin the previewed backups and node. A backup made while the user reads the preview may contain the very data that
     # the user wants to undo.

@@ -86,8 +86,8 @@ class Condition(enum.StrEnum):
         MESH_MISSING: traffic between nodes is not encrypted, and no admin has declined the mesh.
         MESH_IN_USERSPACE: a node uses `wireguard-go` instead of the kernel's WireGuard.
         MESH_CONVERSION_STUCK: `swarm update --mesh` cannot start, or has made no progress on a node for ten minutes.
-        BACKUP_FAILED: a backup fails or is impossible, or expired backups cannot be deleted.
-        BACKUP_MISSING: a service has data that is not backed up.
+        BACKUP_FAILED: a backup fails, is impossible or leaves out data, or expired backups cannot be deleted.
+        BACKUP_MISSING: a service without backups has a database on a node.
         BACKUP_NARROWED: a deployer has turned off or reduced a volume's backups.
         BACKUP_OVERDUE: a scheduled backup should have finished an hour ago.
         BACKUP_DIVERGED: a clone of the swarm writes backups to the same target.

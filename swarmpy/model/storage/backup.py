@@ -163,7 +163,8 @@ class LostData(Model, frozen=True):
     """A volume or directory that a replica has on a node that is down or removed.
 
     `node_id` and `node_name` are set if that host has rejoined as a new node, and still has the data. `backup` names
-    the backups of a directory or of a node's copy. A directory lacks `has_backups`, since only a user restores it.
+    the backups of a directory or of a node's copy. Data that only a user restores lacks `has_backups`: a directory,
+    or the volume of a cluster's member while another one, `running_member`, may have later writes.
     """
 
     source: str
@@ -174,6 +175,7 @@ class LostData(Model, frozen=True):
     node_name: str = ""
     has_backups: bool = False
     backup: str = ""
+    running_member: str = ""
 
 
 class BackupWork(enum.StrEnum):

@@ -68,6 +68,7 @@ class VolumeClaim(Model, frozen=True):
         is_outdated: `other_copy` was newer when an admin accepted older state. The copy stays missing until a user
             chooses, since the restored managers may have run the replica on it, which makes it look recent.
         is_local_file: the node has reported that `source` is a regular file on its own disk.
+        has_database: the node has found a database's files in the directory.
     """
 
     id: str
@@ -93,6 +94,7 @@ class VolumeClaim(Model, frozen=True):
     is_local: bool | None = None
     is_outdated: bool = False
     is_local_file: bool = False
+    has_database: bool = False
 
     @property
     def owner(self) -> tuple[str, int]:

@@ -79,6 +79,7 @@ class VolumeReport(Model, frozen=True):
             disk. A path that is absent is unknown.
         files: those of these paths that are regular files on the node's own disk, such as an SQLite database.
         writers: the replicas that have written to the node's directories, also those that have left the node.
+        databases: the local directories in which the node has found a database.
     """
 
     copies: dict[str, VolumeCopy] = msgspec.field(default_factory=dict)
@@ -86,3 +87,4 @@ class VolumeReport(Model, frozen=True):
     directories: dict[str, bool] = msgspec.field(default_factory=dict)
     files: frozenset[str] = frozenset()
     writers: tuple[DirectoryWriter, ...] = ()
+    databases: frozenset[str] = frozenset()

@@ -338,11 +338,13 @@ async def test_a_database_does_not_get_a_second_replica_by_mistake(source, field
         (database(REMOTE, image="postgres"), []),
         (database("/srv/app.sqlite3", image="app"), ["backup_missing"]),
         (database("/srv/app.conf", image="app"), []),
+        (database("/srv/wiki", image="app"), ["backup_missing"]),
     ],
 )
 async def test_a_database_in_a_directory_is_reported_to_have_no_backup(spec, conditions):
     async with reporting_swarm() as swarm:
         files = ("/srv/app.sqlite3", "/srv/app.conf")
-        await swarm.report_directories({LOCAL: True, REMOTE: False} | dict.fromkeys(files, False), files)
+        directories = {LOCAL: True, REMOTE: False, "/srv/wiki": True} | dict.fromkeys(files, False)
+        await swarm.report_directories(directories, files, ["/srv/wiki"])
         await swarm.deploy(spec)
         assert [issue.condition for issue in backup_issues(Observations(swarm.store.view(), 0.0))] == conditions

@@ -6,9 +6,10 @@ import asyncio
 
 import pytest
 
-from swarmpy.worker.volume.inventory import local_names, report_local_volumes
+from swarmpy.worker.volume.inventory import FIRST_SEARCH_S, local_names, report_local_volumes
 from swarmpy.worker.volume.store import Volume, VolumeStore
 from tests.support.clock import FakeClock
+from tests.support.projects import write_files
 
 MOUNTINFO = """\
 20 1 8:1 / / rw - ext4 /dev/sda1 rw
@@ -69,4 +70,17 @@ async def test_paths_are_examined_at_the_start_and_when_a_task_mounts_them(tmp_p
         later.mkdir()
         volumes.announce_paths([str(later)])
         assert (await reports.get()).directories == expected | {str(later): True}
+        reporter.cancel()
+
+
+async def test_a_database_that_a_task_creates_in_a_directory_is_reported(tmp_path):
+    write_files(tmp_path, {"photos/a.jpg": "x", "photos/cache/thumbs.db": "x", "wiki/page": "x"})
+    clock, reports, paths = FakeClock(), asyncio.Queue(), {f"{tmp_path}/photos", f"{tmp_path}/wiki"}
+    async with asyncio.TaskGroup() as group:
+        volumes = VolumeStore(tmp_path, clock)
+        reporter = group.create_task(report_local_volumes(volumes, clock, reports.put_nowait, lambda: paths))
+        assert not (await reports.get()).databases
+        write_files(tmp_path, {"wiki/data/app.sqlite3": "x"})
+        await clock.advance(FIRST_SEARCH_S)
+        assert (await clock.run_until_complete(reports.get())).databases == {f"{tmp_path}/wiki"}
         reporter.cancel()

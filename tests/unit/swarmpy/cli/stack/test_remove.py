@@ -1,11 +1,16 @@
 """`stack rm` beside a deploy, and with a deployer's token."""
 
+from contextlib import nullcontext
+
 import pytest
 
 from swarmpy.deploy import DeployListener, DeployOptions, deploy_stack
 from swarmpy.deploy.console import Console
 from swarmpy.deploy.remove import remove_stacks
-from swarmpy.manager.store.tables import SECRETS
+from swarmpy.errors import SwarmError
+from swarmpy.manager.store.tables import SECRETS, VOLUME_CLAIMS
+from swarmpy.model.storage.volume_claim import VolumeClaim
+from tests.support.store import put
 from tests.support.users import grant
 
 
@@ -41,3 +46,15 @@ async def test_a_deployer_leaves_the_secrets_of_a_stack_with_data_to_an_admin(pr
         assert (secrets(project), project.specs) == (kept, {})
     await project.run("stack rm -d shop")
     assert not secrets(project)
+
+
+@pytest.mark.parametrize("data", ["mounted", "left", "none"])
+async def test_the_managers_keep_such_a_secret_whichever_client_removes_it(project, data):
+    await deploy(project, "volumes: [data:/d]")
+    deployer = await project.api.user(grant("deployer", "shop"))
+    await project.run("service update -d --secret-rm shop_key shop_db" if data == "mounted" else "service rm shop_db")
+    if data == "left":
+        await put(project.api.store, VOLUME_CLAIMS, VolumeClaim("claim", "shop_db", 1, "shop_data", "a"))
+    with nullcontext() if data == "none" else pytest.raises(SwarmError, match="have an admin remove it"):
+        await deployer.secrets.remove("shop_key")
+    assert secrets(project) == ([] if data == "none" else ["shop_key"])
