@@ -19,8 +19,9 @@ from swarmpy.manager.api.resolve import find_named
 from swarmpy.manager.api.route_options import check_page_is_unused
 from swarmpy.manager.api.routes import check_secret_is_unused
 from swarmpy.manager.store.interface import ApiStore
-from swarmpy.manager.store.tables import BACKUPS, CONFIGS, SECRETS, SERVICES, VOLUME_CLAIMS, Table
+from swarmpy.manager.store.tables import BACKUPS, CONFIGS, SECRETS, SERVICES, Table
 from swarmpy.manager.store.transaction import Transaction
+from swarmpy.manager.volumes.location import has_stack_claims
 from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.payloads import ARCHIVE_LABEL
 from swarmpy.model.spec.secret import Secret, SecretSpec
@@ -107,7 +108,7 @@ def remove_config_or_secret(tx: Transaction, table: Table[T], ref: str) -> str:
 
 def _has_data(tx: Transaction, stack: str) -> bool:
     """Return whether a stack writes to volumes or directories, or has left data or backups of any."""
-    has_left_data = any(claim.service.startswith(f"{stack.casefold()}_") for claim in tx.all(VOLUME_CLAIMS))
+    has_left_data = has_stack_claims(tx, stack)
     has_backups = any(status.stack == stack and status.latest for status in tx.all(BACKUPS))
     return has_left_data or has_backups or any(service.mounts.written for service in tx.find(SERVICES, "stack", stack))
 

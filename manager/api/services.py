@@ -140,8 +140,7 @@ class ServicesApi:
         if spec is not None:
             refuse_helper(spec.name)
             validate(spec)
-        now_s = self._clock.now()
-        warnings: list[str] = []
+        now_s, warnings = self._clock.now(), list[str]()
 
         def change(tx: Transaction) -> Service:
             service = find_service(tx, service_id)

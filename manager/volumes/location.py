@@ -134,6 +134,11 @@ def newest_claims(view: StoreView, slots: Iterable[Slot], sources: Collection[st
     return newest_first(filter(None, claims))
 
 
+def has_stack_claims(view: StoreView, stack: str) -> bool:
+    """Return whether a service that is named after a stack has written data, even if it was removed since."""
+    return any(claim.service.startswith(f"{stack.casefold()}_") for claim in view.all(VOLUME_CLAIMS))
+
+
 def claims_by(
     view: StoreView, index: Literal["service", "slot", "volume", "source", "node_id"], key: str
 ) -> Collection[VolumeClaim]:
