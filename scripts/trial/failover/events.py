@@ -205,8 +205,8 @@ async def benchmark(site: Site) -> str:
     script = "cat /proc/[0-9]*/smaps_rollup 2>/dev/null; true"
     memory = await site.run_on_primary("gosu", "postgres", "sh", "-c", script)
     memory_mib = sum(map(int, re.findall(r"^Pss:\s+(\d+) kB", memory, re.MULTILINE))) / 1024
-    await site.run_on_primary("pgbench", "-U", "notes", "--initialize", "--scale=4")
-    report = await site.run_on_primary("pgbench", "-U", "notes", "--client=4", "--time=10")
+    await site.run_on_primary("pgbench", "-U", "notes", "--initialize", "--scale=4", "notes")
+    report = await site.run_on_primary("pgbench", "-U", "notes", "--client=4", "--time=10", "notes")
     (rate,) = re.findall(r"tps = (\d+)", report)
     return f"{memory_mib:.0f} MiB, {rate} transactions a second"
 
