@@ -33,9 +33,9 @@ def member(monkeypatch, tmp_path):
 
 @pytest.mark.parametrize("variant", ["compose.yaml", "single.yaml"])
 def test_a_project_includes_either_variant_with_its_own_settings(tmp_path, variant):
-    (tmp_path / ".env").write_text("POSTGRES_USER=notes\nCOMPOSE_PROJECT_NAME=notes")
+    (tmp_path / ".env").write_text(f"POSTGRES_USER=notes\nCOMPOSE_PROJECT_NAME=notes\nDATABASE={variant}")
     (tmp_path / "db.yaml").write_text("services: {db: {command: postgres -c work_mem=8MB}}")
-    (tmp_path / "compose.yaml").write_text(f"include: [{{path: [{CLUSTER / variant}, db.yaml]}}]")
+    (tmp_path / "compose.yaml").write_text(f"include: [{{path: ['{CLUSTER}/$DATABASE', db.yaml]}}]")
     loaded = load([str(tmp_path / "compose.yaml")], {}, stdin=io.StringIO)
     stack = convert(loaded.document, "notes", directory=loaded.directory, environ=loaded.variables)
     assert (*loaded.found, *stack.remarks) == ()
