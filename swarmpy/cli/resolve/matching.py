@@ -48,8 +48,9 @@ class DnsNameMatch(NamedTuple):
     @property
     def members(self) -> tuple[DnsTargetContainer, ...]:
         found = (member for subject, _ in self.subjects for member in subject.members)
-        is_all = self.part in ("", TASKS_LABEL)
-        return tuple(member for member in found if self.part in member.labels or (is_all and not member.is_standby))
+        if self.part == TASKS_LABEL:
+            return tuple(member for member in found if not (member.is_standby and "canary" in member.labels))
+        return tuple(member for member in found if self.part in member.labels or not (self.part or member.is_standby))
 
     @property
     def listed_on_networks(self) -> tuple[DnsTargetContainer, ...]:

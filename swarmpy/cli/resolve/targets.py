@@ -10,6 +10,7 @@ from swarmpy.model.networking.network import PREDEFINED
 from swarmpy.model.states import EndpointMode, TaskState, enum_name
 from swarmpy.model.workload.attachment import ContainerAttachment
 from swarmpy.model.workload.hostnames import first_hostname, task_hostname
+from swarmpy.model.workload.primary import find_primary, role_of
 from swarmpy.model.workload.rollout_progress import is_canary, is_retired, is_withheld
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
@@ -24,7 +25,7 @@ class DnsTargetContainer(NamedTuple):
         addresses: its IP addresses by network ID.
         flaw: why it receives no connections; empty if it receives them.
         hostname: its hostname, if the service sets one.
-        is_standby: it is a blue-green canary, to which only its `labels` resolve.
+        is_standby: the service's name does not lead to it: it is a blue-green canary, or is not the primary.
         is_named: on its networks, its hostname and `labels` resolve to it even with a `flaw`, unless they also match a
             ready task.
         is_starting: it has no `flaw`, but is still waiting for a listener on a port.
@@ -81,9 +82,9 @@ class DnsTarget(NamedTuple):
 def service_target(service: Service, tasks: Iterable[Task], nodes: Mapping[str, Node]) -> DnsTarget:
     """Build a `DnsTarget` from a service and its tasks that are running or should be."""
     live_tasks = [task for task in tasks if task.service_id == service.id and (task.is_wanted or task.occupies_node)]
-    members = [
-        _task_member(service, task, nodes) for task in sorted(live_tasks, key=lambda t: (t.slot_id, t.created_at))
-    ]
+    live_tasks.sort(key=lambda task: (task.slot_id, task.created_at))
+    primary = find_primary(live_tasks, nodes.get)
+    members = [_task_member(service, task, nodes, role_of(task, primary)) for task in live_tasks]
     if any(
         not (member.flaw or member.is_starting or member.is_standby or member.is_on_down_node) for member in members
     ):
@@ -123,7 +124,7 @@ def container_target(row: ContainerAttachment, nodes: Mapping[str, Node]) -> Dns
     )
 
 
-def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> DnsTargetContainer:
+def _task_member(service: Service, task: Task, nodes: Mapping[str, Node], role: str) -> DnsTargetContainer:
     node = nodes.get(task.node_id)
     is_standby = is_canary(service, task) and is_withheld(service, task)
     labels = {task.id} if is_standby else {task.id, str(task.slot_id).lower()}
@@ -135,9 +136,9 @@ def _task_member(service: Service, task: Task, nodes: Mapping[str, Node]) -> Dns
         {network.network_id: network.address for network in task.networks},
         flaw if task.is_discoverable else _unavailable_reason(task),
         task_hostname(service, task, node) if node is not None else "",
-        is_standby,
+        is_standby or role == "standby",
         is_named=task.is_wanted and task.occupies_node and not is_withheld(service, task),
-        is_starting=task.is_discoverable and not task.ready,
+        is_starting=task.is_discoverable and not task.ready and role != "primary",
     )
 
 

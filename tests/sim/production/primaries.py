@@ -2,7 +2,8 @@
 
 77. Only one task gets traffic: the one that has claimed the role last. Neither a check that times out nor a claim from
     before a network cut changes that.
-78. A missing or unready primary is a critical issue. An update replaces the primary last, and waits without one.
+78. A missing or unready primary is a critical issue. Updates and reboots take the primary last, and an update
+    waits while there is none.
 """
 
 from __future__ import annotations
@@ -163,6 +164,24 @@ class Primaries(FailingChecks):
             assert not result.has_failed, result.output
             await self._pass(60)
             assert not any(process in observer.live(MEMBERS) for process in members), "rule 78: it has not proceeded"
+
+    @operation(1)
+    async def update_and_elect_no_one(self) -> None:
+        self._observer.elects = False
+        await self._deploy(MEMBERS)
+        await self._pass(120)
+        service = self.cluster.service(MEMBERS)
+        assert not service.current_verdict.is_proven, "rule 78: the version is proven without a primary"
+        await self._expect_critical("no task passes the primary check")
+
+    @operation(1)
+    async def reboot(self) -> None:
+        observer, nodes = self._observer, [process.node for process in self._members()]
+        before = observer.stopped_leaders
+        await self._call(ADMIN, "RebootNodes", refs=nodes)
+        await self._wait_until(lambda: not any(self.cluster.node(name).reboot for name in nodes), 3 * RECOVERY_S)
+        assert not any(self.cluster.node(name).reboot for name in nodes), "rule 78: the reboots have not ended"
+        assert observer.stopped_leaders == before + 1, "rule 78: the reboots have not moved the role exactly once"
 
     def _members(self) -> list[Process]:
         """Return the primary, and then the standbys in a random order."""

@@ -9,6 +9,8 @@ until its program listens. This table drops those resets, so the client repeats 
 
 No attempt leaves a conntrack entry, so each picks a backend again. The table exists only during an update, and its
 elements expire in the kernel, so a wait ends even without the worker or the managers.
+
+A service that lacks its primary counts as being updated.
 """
 
 from __future__ import annotations

@@ -430,6 +430,14 @@ async def test_a_job_on_a_silent_node_is_shown_as_waiting_with_the_reason():
     assert "Waiting for a node" in page and "swarmpy node confirm-off far" in page
 
 
+async def test_the_tasks_of_a_service_with_a_primary_check_show_their_roles():
+    service = Service("s1", spec.ServiceSpec("db", mode=spec.ServiceMode(replicas=2)))
+    tasks = (Task(f"t{n}", "s1", 1, n + 1, node_id="n1", state=TaskState.RUNNING, primary_claim=n) for n in (0, 1))
+    async with dashboard(FakeClient(service, *tasks, Node("n1", state=NodeState.READY))) as (http, _, _):
+        page = (await get(http, "/services/db?tab=tasks")).text
+    assert page.index('"chip">standby<') < page.index('"chip">primary<')
+
+
 async def test_a_rebooting_node_is_not_shown_as_down():
     away = Node("n1", state=NodeState.DOWN, reboot=NodeReboot(RebootStep.REBOOTING))
     due = Node("n2", state=NodeState.READY, description=NodeDescription("due", capabilities=(REBOOT_REQUIRED,)))

@@ -173,3 +173,10 @@ def test_a_route_counts_the_requests_that_got_no_response():
     server = Server(0, False, "route", "web", "task", "10.0.0.1", 80)
     (row,) = route_counts_between({server: ServerStats(failures=1)}, {server: ServerStats(failures=4)}, {"route": "a"})
     assert (row.responses, row.failures, row.latency_s) == ((0, 0, 0, 0, 0), 3, 0)
+
+
+def test_a_former_primary_is_disabled_even_as_the_last_server():
+    table = table_of(SHOP)
+    current = contents(table, "old")
+    assert any(desired_contents(table, lambda _: (), current).servers.values())
+    assert not any(desired_contents(table, lambda _: (), current, with_primary={"web"}).servers.values())

@@ -239,3 +239,23 @@ def test_a_vip_without_backends_leads_to_the_starting_tasks_that_are_last_resort
     assert [str(address) for vip in view.vips(["front"]) for address in vip.backends] == ["10.0.1.11"]
     view.apply(EndpointsUpdate(revision=7, backends=(msgspec.structs.replace(backend(2, THERE), is_last_resort=True),)))
     assert [str(address) for vip in view.vips(["front"]) for address in vip.backends] == ["10.0.1.12"]
+
+
+def test_a_vip_follows_the_primary_and_former_primaries_are_listed_until_they_stop() -> None:
+    def roles(revision: int, primary: int) -> EndpointsUpdate:
+        rows = (msgspec.structs.replace(backend(slot), standby=slot != primary) for slot in (1, 2))
+        return EndpointsUpdate(revision=revision, backends=tuple(rows))
+
+    def former() -> set[str]:
+        return {address.task_id for address in view.former_primaries()}
+
+    service = msgspec.structs.replace(web(), has_primary=True)
+    view = seen(msgspec.structs.replace(first(), services=(service,), backends=roles(5, 1).backends))
+    assert (view.vips(["front"]), former()) == (backends(1), {"t2"}), "t2 may have led before this worker started"
+    view.set_unreachable_nodes(frozenset([f"node-{HERE}"]))
+    assert view.vips(["front"]) == backends(1)
+    view.apply(roles(6, 2))
+    assert (view.vips(["front"]), former()) == (backends(2), {"t1"})
+    view.apply(EndpointsUpdate(revision=7, removed_backends=("t1",), removed_neighbours=("t1",)))
+    view.set_unreachable_nodes(frozenset(["t2"]))
+    assert (view.vips(["front"]), former()) == ((Vip(VIP, (), updating_service="web"),), {"t2"})

@@ -1,4 +1,4 @@
-"""Clients of a service that is autoscaled, scales to zero, or is being updated."""
+"""Clients of a service that is autoscaled, scales to zero, is being updated, or has a primary."""
 
 import asyncio
 import socket
@@ -115,3 +115,23 @@ async def test_persistent_connections_spread_to_a_task_that_the_autoscaler_adds(
         opened = made.counters("old").connections
         assert await post_on_each(connections) == expected
         assert made.counters("old").connections == opened
+
+
+async def test_clients_of_a_former_primary_are_reset_and_new_ones_wait_for_the_next():
+    async with rig() as made, await asyncio.start_server(echo, "127.0.0.1", 0) as server:
+        port = server.sockets[0].getsockname()[1]
+        services = {SERVICE: ServiceEndpoint(SERVICE, "db", has_primary=True)}
+        made.balancer.apply(services, {SERVICE: (backend("old", port),)})
+        reader, writer = await made.open()
+        writer.write(b"1")
+        assert await reader.read(1) == b"1"
+        made.set_ready_backends([])
+        with pytest.raises(ConnectionResetError):
+            await reader.read(1)
+
+        reader, writer = await made.open()
+        writer.write(b"2")
+        await until(made.balancer.has_connections)
+        await made.clock.advance(WAKE_TIMEOUT_S - 20)
+        made.set_ready_backends([backend("new", port)])
+        assert await reader.read(1) == b"2"
