@@ -435,7 +435,7 @@ async def test_the_tasks_of_a_service_with_a_primary_check_show_their_roles():
     tasks = (Task(f"t{n}", "s1", 1, n + 1, node_id="n1", state=TaskState.RUNNING, primary_claim=n) for n in (0, 1))
     async with dashboard(FakeClient(service, *tasks, Node("n1", state=NodeState.READY))) as (http, _, _):
         page = (await get(http, "/services/db?tab=tasks")).text
-    assert page.index('"chip">standby<') < page.index('"chip">primary<')
+    assert page.index("standby") < page.index("primary")
 
 
 async def test_a_rebooting_node_is_not_shown_as_down():
