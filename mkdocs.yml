@@ -65,7 +65,6 @@ nav:
       - Services:
           - reference/stack-files.md
           - reference/project-files.md
-          - reference/unsaved-files.md
           - reference/compose.md
           - reference/tasks.md
           - reference/deploy-results.md
