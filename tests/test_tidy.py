@@ -214,6 +214,8 @@ PURE: Final = (
     "manager/volumes/reports.py",
     "manager/alerts/split_data.py",
     "manager/volumes/transitions.py",
+    "manager/volumes/lead_transfers.py",
+    "manager/backups/cluster_restores.py",
     "manager/volumes/users.py",
     "manager/scheduler/colocation.py",
     "manager/volumes/transfers/claims.py",

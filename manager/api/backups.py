@@ -53,6 +53,7 @@ from swarmpy.model.storage.backup_target import (
 from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume import is_volume_name
 from swarmpy.model.validate.names import check_config_or_secret_name
+from swarmpy.model.workload.helper_services import is_helper
 from swarmpy.rpc.convert import fill, from_proto
 from swarmpy.security.recovery_key import check_recovery_key, repository_access
 from swarmpy.util.clock import Clock
@@ -316,12 +317,13 @@ def _all_statuses(view: StoreView, now: float) -> Iterator[BackupStatus]:
     statuses |= {key: plan.reconciled(view.get(BACKUPS, key), covered, now) for key, covered in coverage(view).items()}
     yield from statuses.values()
     saved = {(status.source or status.volume, status.node) for status in statuses.values() if status.schedule}
-    for service in view.all(SERVICES):
+    for service in (service for service in view.all(SERVICES) if not is_helper(service.name)):
         row, has_policy = BackupStatus(id="", service=service.name, stack=service.stack), bool(service.spec.backup)
         for data in {(data.source, data.claim.node_id): data for data in written_data(view, service)}.values():
             name, node, status = data.source, data.claim.node_name, statuses.get(data.name)
             left_out = data.omission.value if data.omission and has_policy else ""
             is_listed = (name, node) in saved or (status is not None and not status.schedule and not left_out)
+            is_listed |= status is not None and status.is_cluster
             if not is_listed and (left_out or not (data.claim.is_void or is_system_path(name))):
                 row_id = name if status is None else f"{name}@{node}"  # another node's volume of the same name
                 yield replace(row, id=row_id, volume=name, node=node, left_out=left_out)

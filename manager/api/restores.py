@@ -21,7 +21,7 @@ from swarmpy.manager.api.preconditions import checked_request_id
 from swarmpy.manager.api.resolve import find_node
 from swarmpy.manager.api.stack_copies import StackCopy
 from swarmpy.manager.api.stack_restores import StackRestore, by_hand, find_point
-from swarmpy.manager.backups import lost_data, restores
+from swarmpy.manager.backups import cluster_restores, lost_data, restores
 from swarmpy.manager.backups.calls import BackupCalls
 from swarmpy.manager.backups.names import resolve
 from swarmpy.manager.backups.owners import restorable_points
@@ -42,6 +42,7 @@ from swarmpy.model.storage.backup_order import select_point
 from swarmpy.model.storage.restore_point import RestorePoint, StackCopyPlan
 from swarmpy.model.storage.volume import check_volume_name
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
+from swarmpy.model.workload.service import Service
 from swarmpy.rpc.convert import fill
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.util.aio.cancellation import run_all
@@ -72,7 +73,8 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         backups = await self._select_backups(request, volumes)
 
         def change(tx: Transaction) -> VolumeTransfer:
-            transfer = requests.create(tx, self._checked_transfer(tx, request, backups), self._clock.now())
+            planned = self._checked_transfers(tx, request, backups)
+            transfer, *_ = [requests.create(tx, each, self._clock.now()) for each in planned]
             transitions.expect_data(tx, transfer)
             return transfer
 
@@ -83,8 +85,9 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
     async def PlanRestore(self, request: pb.RestoreVolumesRequest, context: Any) -> pb.PlanRestoreResponse:
         backups = await self._select_backups(request, _volumes(self._store.view(), request))
         view = self._store.view()
-        transfer = self._checked_transfer(view, request, backups)
-        running = (user for user in affected_users(view, transfer) if user.task.is_wanted and user.task.node_id)
+        transfer, *followers = self._checked_transfers(view, request, backups)
+        users = (user for each in (transfer, *followers) for user in affected_users(view, each))
+        running = (user for user in users if user.task.is_wanted and user.task.node_id)
         missing = {claim.source for claim in affected_claims(view, transfer) if claim.is_missing}
         response = pb.PlanRestoreResponse(replicas=sorted({user.name for user in running}), missing=sorted(missing))
         fill(response.transfer, transfer)
@@ -99,8 +102,15 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
             if find_point(view, stack) != point or request.deploy_number not in (0, point.deploy_number):
                 raise precondition(f"stack {stack} was deployed again meanwhile: repeat the command")
             restore = StackRestore(view, stack, point, force=request.force)
-            groups = restores.by_node(view, restore.backups())
-            return restore, [self._new_transfer(view, pb.RestoreVolumesRequest(), group) for group in groups]
+            transfers, others = list[VolumeTransfer](), list[RestoredBackup]()
+            for backup in restore.backups():
+                service = cluster_restores.service_to_fill(view, backup) if restore.keeps_volumes(backup) else None
+                if service is None:
+                    others.append(backup)
+                else:
+                    transfers += self._member_transfers(view, service, backup)
+            groups = restores.by_node(view, others)
+            return restore, transfers + [self._new_transfer(view, pb.RestoreVolumesRequest(), one) for one in groups]
 
         def change(tx: Transaction) -> StackDeploy:
             restore, transfers = prepare(tx)
@@ -172,13 +182,28 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
         await self._store.update(change, request_id=checked_request_id(request))
         return pb.AdoptDataResponse()
 
-    def _checked_transfer(
+    def _checked_transfers(
         self, view: StoreView, request: pb.RestoreVolumesRequest, backups: Sequence[RestoredBackup]
-    ) -> VolumeTransfer:
-        transfer = self._new_transfer(view, request, backups)
+    ) -> list[VolumeTransfer]:
+        """Return the transfer of a restore, and after it those for the other members of a cluster."""
+        clusters = () if request.new_name else (cluster_restores.service_to_fill(view, backup) for backup in backups)
+        if (service := next(filter(None, clusters), None)) is None:
+            transfers = [self._new_transfer(view, request, backups)]
+        elif len(backups) > 1:
+            raise invalid(f"the dump of {service.name} is restored by itself: name no other volume")
+        else:
+            cluster_restores.check_one_image(view, service)
+            node_id = find_node(view, request.node).id if request.node else ""
+            transfers = self._member_transfers(view, service, backups[0], node_id)
         if not (request.backup or request.at or request.new_name):
-            check_dumps_are_complete(view, transfer)
-        return transfer
+            check_dumps_are_complete(view, transfers[0])
+        return transfers
+
+    def _member_transfers(
+        self, view: StoreView, service: Service, backup: RestoredBackup, node_id: str = ""
+    ) -> list[VolumeTransfer]:
+        next_id = partial(new_id, self._random_bytes)
+        return cluster_restores.plan_transfers(view, service, backup, self._destinations, next_id, node_id)
 
     def _new_transfer(
         self, view: StoreView, request: pb.RestoreVolumesRequest, backups: Sequence[RestoredBackup]

@@ -24,13 +24,14 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_users import stack_services
 from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.users import volume_users
-from swarmpy.manager.volumes.written_data import WrittenData, status_of, written_data
+from swarmpy.manager.volumes.written_data import WrittenData, cluster_status, status_of, written_data
 from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.storage.backup import BackupStatus, Omission, RestoredBackup
 from swarmpy.model.storage.backup_history import mark_shrunk
+from swarmpy.model.storage.backup_scope import is_dumped_cluster
 from swarmpy.model.storage.dump_commands import dump_commands, uses_built_in_commands
 from swarmpy.model.storage.restore_point import DataRestore
 from swarmpy.model.storage.volume_transfer import TransferKind, VolumeTransfer
@@ -57,8 +58,9 @@ class StackData:
                     self.writers.setdefault((data.source, data.claim.node_id), []).append((service, data))
 
     def status(self, place: Place) -> BackupStatus | None:
-        _, data = self.writers[place][0]
-        return status_of(self._view, data.claim)
+        service, data = self.writers[place][0]
+        status = cluster_status(self._view, service.name) if data.name == service.name else None
+        return status or status_of(self._view, data.claim)
 
     def names(self, place: Place) -> list[str]:
         """Return what the data is called in any stack from the same file: by its volume, and by each mount."""
@@ -122,7 +124,8 @@ class StackCopy:
         for place in sorted(self._target.writers.keys() - self.backup_names.keys()):
             yield f"{place[0]} stays as it is, since {source} has no backup that matches it"
         for place in sorted(self._source.writers.keys() - self._matches.values()):
-            yield f"{place[0]} is not copied, since {target} has nothing that matches it"
+            if (status := self._source.status(place)) is None or status.volume not in self.backup_names.values():
+                yield f"{place[0]} is not copied, since {target} has nothing that matches it"
         for place, name in self.backup_names.items():
             spec, is_dump = _as_loader(self._main_writer(place)[0]), backups[name].point.is_stream
             if (is_dump or is_database(spec)) and not (is_dump and uses_built_in_commands(spec.backup)):
@@ -197,6 +200,8 @@ class StackCopy:
         for service in self._target.services:
             if is_rolling_out(service) or service.hook_state is HookState.RUNNING:
                 yield f"{service.name} is being updated: try again when that has ended"
+            if is_dumped_cluster(service.spec):
+                yield f"{service.name} is a cluster: deploy it as a single server in {target}"
             if self._isolates and (gap := isolation_gap(self._view, target, service.effective_spec.task)):
                 yield f"{service.name}: {gap} cannot be isolated: change that, or add --no-isolation"
         copied: dict[tuple[str, str], set[bool]] = {}

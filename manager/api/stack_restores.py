@@ -30,6 +30,7 @@ from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy
 from swarmpy.model.spec.service_spec import ServiceSpec
 from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.backup_scope import dumped_mounts
 from swarmpy.model.storage.dump_commands import dump_commands
 from swarmpy.model.storage.restore_point import DataRestore, RestorePoint, SavedService, StackRestorePlan
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
@@ -126,6 +127,12 @@ class StackRestore:
         return [
             backup if backup.service_id in loaders else replace(backup, service_id="") for backup in self._point.backups
         ]
+
+    def keeps_volumes(self, backup: RestoredBackup) -> bool:
+        """Return whether the earlier spec of a dump's service has its data in the same volumes as the present one."""
+        service = self._view.get(SERVICES, backup.service_id)
+        specs = () if service is None else (service.spec, self._earlier.get(service.name, service.spec))
+        return len({tuple(record.source for record in dumped_mounts(spec)) for spec in specs}) == 1
 
     def plan(self, transfers: Sequence[VolumeTransfer]) -> StackRestorePlan:
         """Describe what the rollback will do.

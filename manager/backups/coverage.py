@@ -10,8 +10,10 @@ from msgspec import structs
 
 from swarmpy.manager.backups.targets import all_targets, find_target, missing_target
 from swarmpy.manager.policy import remedies
+from swarmpy.manager.policy.primaries import primary_task
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.users import is_away
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
 from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.storage.backup import (
@@ -21,7 +23,7 @@ from swarmpy.model.storage.backup import (
     barred_status_id,
     swarm_status_id,
 )
-from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, names_mount
+from swarmpy.model.storage.backup_scope import copy_backup_name, dumped_mounts, is_dumped_cluster, names_mount
 from swarmpy.model.storage.backup_target import BackupTarget, Ownership
 from swarmpy.model.storage.changes.protection import backup_interval_s
 from swarmpy.model.storage.dump_commands import dump_commands
@@ -77,6 +79,11 @@ class BackupSubject:
         return structs.replace(self.policy, dump_command=commands.dump) if commands else self.policy
 
     @property
+    def is_cluster(self) -> bool:
+        """Whether this is the dump of a cluster. `claim` and `source` are then its primary's, if it has one."""
+        return self.is_dumped and self.service is not None and is_dumped_cluster(self.service.spec)
+
+    @property
     def is_confined(self) -> bool:
         """Whether the service is confined to its own stack's volumes, because a user with the deployer role made it.
 
@@ -97,7 +104,7 @@ def coverage(view: StoreView) -> dict[str, BackupSubject]:
     ):
         for volume in _covered_volumes(view, service):
             by_volume.setdefault(volume.id, []).append(volume)
-    candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(subjects)]
+    candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(_unless_clashing(subjects))]
     volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(candidates))
     covered = {volume.id: volume for volume in volumes}
     for target in all_targets(view):
@@ -141,6 +148,14 @@ def _barred_if_foreign(view: StoreView, covered: BackupSubject) -> BackupSubject
         return covered
     problem = foreign_repository_problem(status.volume, status.stack, target.name)
     return replace(covered, id=barred_status_id(status.volume, service.stack), problem=problem)
+
+
+def _unless_clashing(subjects: Sequence[BackupSubject]) -> Sequence[BackupSubject]:
+    """Return the candidates for one name, with a problem if it names both a cluster's dumps and a volume."""
+    if len(subjects) == 1 or not any(subject.is_cluster for subject in subjects):
+        return subjects
+    problem = f"a volume and a cluster are both named {subjects[0].name}, so neither is backed up: rename one of them"
+    return [replace(subjects[0], problem=problem)]
 
 
 def _by_copy(subjects: Sequence[BackupSubject]) -> Iterator[list[BackupSubject]]:
@@ -196,7 +211,7 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
     target = find_target(view, policy.target)
     spec, seen = service.effective_spec, set[tuple[str, str]]()
     dumped = {record.source for record in dumped_mounts(spec)} if policy.mode is BackupMode.DUMP else set()
-    for data in written_data(view, service):
+    for data in _with_one_member(view, service, list(written_data(view, service))):
         claim, record = data.claim, data.record
         # The volumes that an image declares hold the database that the dump stands for.
         is_in_dump = policy.mode is BackupMode.DUMP and record.origin is Origin.IMAGE
@@ -219,6 +234,20 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
             is_included=any(names_mount(entry, spec, record) for entry in policy.include),
             record=record,
         )
+
+
+def _with_one_member(view: StoreView, service: Service, written: Sequence[WrittenData]) -> Sequence[WrittenData]:
+    """Leave out the volumes of a cluster's members, except the primary's or, without a primary, one that is intact."""
+    members = [data for data in written if data.name == service.name] if is_dumped_cluster(service.spec) else []
+    if not members:
+        return written
+    primary = primary_task(view, service.id)
+
+    def rank(data: WrittenData) -> tuple[bool, bool, bool]:
+        claim = data.claim
+        return primary is None or claim.slot != primary.slot, is_away(view, claim.node_id), claim.is_missing
+
+    return [min(members, key=rank), *(data for data in written if data not in members)]
 
 
 def _dump_problem(service: Service, sources: Collection[str], dumped: MountRecord) -> str:

@@ -9,14 +9,16 @@ writes than any backup, so they are used where it is certain that they are the s
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Final
+
+from msgspec.structs import replace
 
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import active_transfer
-from swarmpy.manager.volumes.written_data import data_in_use, status_of
+from swarmpy.manager.volumes.written_data import cluster_status, data_in_use, status_of, written_data
 from swarmpy.model.cluster.node import Node, is_reachable
 from swarmpy.model.states import TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import LostData
@@ -71,7 +73,18 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
                 running_member=member,
             )
         )
-    return found
+    return [_with_cluster_dump(view, loss, found) for loss in found]
+
+
+def _with_cluster_dump(view: StoreView, loss: LostData, found: Sequence[LostData]) -> LostData:
+    """Name a cluster's dump as the backup of a lost member, but only if no member's data is left."""
+    status = cluster_status(view, loss.replica.rpartition(".")[0])
+    if status is None or status.latest is None:
+        return loss
+    (service,) = view.find(SERVICES, "name", status.volume.casefold())
+    members = {data.source for data in written_data(view, service) if data.name == status.volume}
+    is_gone = loss.source in members and members <= {other.source for other in found if not other.node_id}
+    return replace(loss, has_backups=True, backup=status.volume) if is_gone else loss
 
 
 def _running_member(view: StoreView, claim: VolumeClaim) -> str:

@@ -25,6 +25,7 @@ from swarmpy.manager.backups import guard
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
 from swarmpy.manager.operations import holds
 from swarmpy.manager.operations.waits import Operations
+from swarmpy.manager.policy.primaries import primary_task
 from swarmpy.manager.store.tables import BACKUPS, NODES, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -361,6 +362,11 @@ def _job(view: StoreView, work: BackupWork, group: list[BackupSubject]) -> Job:
         return Job(work, tuple(group), obstacle=obstacle)
     if work is BackupWork.TRIAL or not any(subject.is_dumped for subject in group):
         return Job(work, tuple(group))
+    if any(subject.is_cluster for subject in group):
+        primary = primary_task(view, service.id)
+        if primary is None or primary.slot != claim.slot:  # a standby may lag, or belong to an earlier history
+            obstacle = f"{service.name} has no primary for the dump: see `swarmpy service ps {service.name}`"
+            return Job(work, tuple(group), obstacle=obstacle)
     for task in view.find(TASKS, "slot", f"{service.id}/{claim.slot or node.id}"):
         if task.state is TaskState.RUNNING and task.is_wanted and task.node_id == node.id:
             return Job(work, tuple(group), task_id=task.id)

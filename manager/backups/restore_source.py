@@ -54,9 +54,11 @@ class BackupSource:
         await self._stop_loaders(transfer)
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
             is_renamed = volume != backup.volume and not (transfer.restores_node_data or transfer.deploy_id)
-            if is_renamed and volume in await self._calls.list_volumes(transfer.node_id):
+            if is_renamed and not transfer.lead_id and volume in await self._calls.list_volumes(transfer.node_id):
                 raise precondition(f"node {transfer.node_name} already has a volume {volume}: choose another name")
-            if backup.point.is_stream:
+            if transfer.is_follower:
+                await self._create_staging(transfer, volume, backup)
+            elif backup.point.is_stream:
                 await self._load_dump(replace(transfer, volumes=(volume,), backups=(backup,)), volume, backup)
             elif backup.directory:
                 repository, path = self._repository(backup), backup.directory

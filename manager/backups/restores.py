@@ -134,8 +134,15 @@ def return_to_data(tx: Transaction, found: Sequence[LostData]) -> None:
         hand_over(tx, lost.source, lost.old_node_id, node)
 
 
+def _names_cluster(view: StoreView, name: str) -> bool:
+    """Return whether a name is now that of a cluster's dumps. An ordinary restore takes it for a volume's name."""
+    return (status := view.get(BACKUPS, name)) is not None and status.is_cluster
+
+
 def _destination(view: StoreView, name: str, covered: BackupSubject | None) -> str:
     """Return the volume or directory that the backups with this name are restored to, as claims call it."""
+    if _names_cluster(view, name):
+        return name
     if covered is not None and covered.claim is not None:
         return covered.claim.source
     status = view.get(BACKUPS, name)
@@ -164,6 +171,8 @@ def _backed_up_nodes(view: StoreView, volume: str, covered: BackupSubject | None
     Two kinds of node are left out: nodes where a service without backups has its own volume of the same name, and nodes
     where the replicas of a lost node have restarted without their data.
     """
+    if _names_cluster(view, volume):
+        return data_nodes(view, volume)
     if (status := view.get(BACKUPS, volume)) is not None and status.source:  # a directory, or a node's copy
         if covered is not None and covered.claim is not None:
             return [covered.claim.node_id]

@@ -163,6 +163,8 @@ def _back_up(state: DeployState, owners: Sequence[Service], point: RestorePoint,
         return state.waiting(waits[0], blocks_detach=True)
     unsaved = volumes.keys() - {backup.volume for backup in backups}
     saved = _sources(volumes, volumes) - _sources(unsaved, volumes)
+    clusters = {backup.volume for backup in backups if volumes[backup.volume].is_cluster}
+    saved.update(data.source for owner in owners for data in written_data(state.view, owner) if data.name in clusters)
     omitted = (name for name in _written_sources(state, owners) if name not in saved)
     point = replace(point, backups=tuple(backups), omitted=tuple(omitted))
     deploy = _with_point(state, point, retried, events, volumes)

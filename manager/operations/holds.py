@@ -21,6 +21,7 @@ from swarmpy.manager.store.tables import (
     VOLUME_TRANSFERS,
 )
 from swarmpy.manager.store.view import StoreView, find_cluster
+from swarmpy.manager.volumes.lead_transfers import only_goes_forward
 from swarmpy.manager.volumes.location import claims_by
 from swarmpy.manager.volumes.users import is_away, mounted_volumes, volume_users
 from swarmpy.model.cluster.cluster import Cluster
@@ -225,8 +226,8 @@ def of_transfer(view: StoreView, transfer: VolumeTransfer) -> Activity:
         return Activity(Hold(operation, Stage.COMMITTED, held, volumes, sources=sources, deploy_id=transfer.deploy_id))
     users = (user.task for user in volume_users(view, volumes) if user.task.is_wanted and not user.task.iteration)
     stops = [task for task in users if task.node_id in ("", transfer.node_id, transfer.old_node_id)]
-    if transfer.deploy_id:
-        stops = []  # the rollback of a stack stops its services itself
+    if transfer.deploy_id or transfer.lead_id:
+        stops = []  # the rollback of a stack stops its services itself, and a cluster is restored as a whole
     is_repair = not is_move or (bool(stops) and not any(task.is_endpoint for task in stops))
     stage = Stage.REPAIR if is_repair else Stage.QUEUED
     hold = Hold(operation, stage, nodes, volumes, _member_services(view, stops), sources, transfer.deploy_id)
@@ -254,7 +255,7 @@ def _of_restore_test(view: StoreView, transfer: VolumeTransfer) -> Activity:
 
 def transfer_cancel_problem(view: StoreView, transfer: VolumeTransfer) -> str:
     """Return why a transfer cannot be canceled; empty if it can."""
-    if transfer.step is TransferStep.SWAPPING and transfer.is_in_place and not is_away(view, transfer.node_id):
+    if only_goes_forward(view, transfer) and not is_away(view, transfer.node_id):
         return f"volume {transfer.name} is being swapped on node {transfer.node_name}, which cannot be canceled"
     return "it is only removing its temporary volumes" if transfer.step is TransferStep.CLEANING else ""
 

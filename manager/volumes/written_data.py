@@ -11,7 +11,14 @@ from swarmpy.manager.volumes.location import claims_by, locate, mounts_by_source
 from swarmpy.manager.volumes.users import claimed_mount
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupStatus, Omission
-from swarmpy.model.storage.backup_scope import copy_backup_name, directory_backup_name, excluded_patterns, is_excluded
+from swarmpy.model.storage.backup_scope import (
+    copy_backup_name,
+    directory_backup_name,
+    dumped_mounts,
+    excluded_patterns,
+    is_dumped_cluster,
+    is_excluded,
+)
 from swarmpy.model.storage.mount_records import MountRecord, mounts_of
 from swarmpy.model.storage.mounts import is_system_path
 from swarmpy.model.storage.volume_claim import VolumeClaim, claim_id
@@ -23,7 +30,7 @@ class WrittenData:
     """A volume or directory to which a replica has written on one node.
 
     Attributes:
-        name: the name of its backups, unless other nodes have their own copies.
+        name: the name of its backups, unless other nodes have their own copies. A cluster's members share one.
         source: the volume's name, or the path on the node, also for a volume that mounts one.
         exclude: the patterns of the files that the service's backups leave out.
         omission: why the service's backups leave out all of it.
@@ -41,6 +48,7 @@ def written_data(view: StoreView, service: Service) -> Iterator[WrittenData]:
     spec, policy = service.effective_spec, service.spec.backup
     entries = policy.exclude if policy else ()
     in_use = _global_data(view, service) if spec.mode.kind.is_global else data_in_use(view, service)
+    cluster_sources = {record.source for record in dumped_mounts(spec)} if is_dumped_cluster(spec) else set()
     for claim, record in in_use.items():
         path = claim.source if claim.is_directory else record.path
         # A volume may be mounted several times, with different subpaths.
@@ -50,6 +58,7 @@ def written_data(view: StoreView, service: Service) -> Iterator[WrittenData]:
         patterns.update(filter(None, (other.mount.options.get("subpath") for other in mounts if other not in kept)))
         omission = _omission(view, service, claim, record, path) if kept else Omission.EXCLUDED
         name = directory_backup_name(service.stack, path) if path else claim.source
+        name = service.name if record.source in cluster_sources else name
         yield WrittenData(claim, record, name, path or claim.source, tuple(sorted(patterns)), omission)
 
 
@@ -62,6 +71,15 @@ def status_of(view: StoreView, claim: VolumeClaim) -> BackupStatus | None:
     names = (copy_backup_name(name, claim.node_id), name, copy_backup_name(name, claim.node_name))
     statuses = filter(None, (view.get(BACKUPS, candidate) for candidate in names))
     return min(statuses, key=lambda status: not status.schedule, default=None)
+
+
+def cluster_status(view: StoreView, service_name: str) -> BackupStatus | None:
+    """Return the status of the dumps of a cluster; None for any other service.
+
+    `status_of` does not find it, since restoring it is no remedy for the loss of one member.
+    """
+    services = view.find(SERVICES, "name", service_name.casefold())
+    return next((view.get(BACKUPS, service.name) for service in services if is_dumped_cluster(service.spec)), None)
 
 
 def data_in_use(view: StoreView, service: Service) -> dict[VolumeClaim, MountRecord]:

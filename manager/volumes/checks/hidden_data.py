@@ -16,12 +16,15 @@ from swarmpy.errors import Problem
 from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.policy.history import earlier_versions
-from swarmpy.manager.store.tables import TASKS
+from swarmpy.manager.store.tables import BACKUPS, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_moves import replica_data, with_known_volumes
+from swarmpy.manager.volumes.data_users import DataUsers
 from swarmpy.manager.volumes.location import claims_by, newest_first
+from swarmpy.manager.volumes.written_data import written_data
 from swarmpy.model.spec.service_spec import STACK_LABEL, Mount, ServiceSpec
 from swarmpy.model.states import MountType, TaskState
+from swarmpy.model.storage.backup_scope import dumped_mounts, moves_as_dump
 from swarmpy.model.storage.changes.replaced_mounts import Storage, keeping_edit, replaced_mounts, storage_by_target
 from swarmpy.model.storage.engines import is_scratch
 from swarmpy.model.storage.image_volumes import is_image_volume, volume_name
@@ -52,10 +55,15 @@ def _replaced_data(
     for old, new in replaced_mounts(before, spec, service.id):
         if _is_undo(view, service, new):
             continue
+        is_move = moves_as_dump(before, spec) and any(record.mount == old for record in dumped_mounts(before))
+        if is_move and _is_ready_to_move(view, service):
+            continue
         what = _describe_if_empty(view, spec, before, old, new.mount, empty_directories)
         if what and (location := _data_location(view, service, old)):
             consent = f"run `swarmpy service rm {spec.name}` first"
-            if new.mount is not None and new.is_from_project:
+            if is_move:
+                consent += "; to move it, back it up, stop its clients, deploy only it, and restore the dump"
+            elif new.mount is not None and new.is_from_project:
                 consent += ", and mount a new named volume"
             elif new.mount is not None and describe_mount(new.mount).path:
                 consent += "; to move it, stop the service and copy the files first"
@@ -64,6 +72,13 @@ def _replaced_data(
                 f"{spec.name} would start with {what} at {new.target}, while its data is in {location}: to keep the "
                 f"data, {keeping_edit(service.stack, old)}; to start without it, {consent}",
             )
+
+
+def _is_ready_to_move(view: StoreView, service: Service) -> bool:
+    """Return whether a database has a dump to restore, and no client that would find it empty meanwhile."""
+    statuses = (view.get(BACKUPS, data.name) for data in written_data(view, service))
+    has_dump = any(status and status.latest and status.latest.is_stream for status in statuses)
+    return has_dump and not DataUsers(view, ()).has_running_client(service)
 
 
 def _is_undo(view: StoreView, service: Service, new: Storage) -> bool:

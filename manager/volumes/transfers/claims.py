@@ -97,7 +97,8 @@ def commit(tx: Transaction, transfer: VolumeTransfer, node: Node, copies: Mappin
     for claim in stray_copies:
         transitions.leave_behind(tx, replace(claim, left_at=transfer.updated_at))
     transitions.repoint(tx, copies, transfer.old_node_id, node, stray_copies)
-    for volume, backup in zip(transfer.volumes, transfer.backups, strict=False):
+    backups = () if transfer.lead_id else transfer.backups  # a cluster's dump has the hostname of just one member
+    for volume, backup in zip(transfer.volumes, backups, strict=False):
         transitions.restore_hostname(tx, volume, node.id, backup.point.hostname)
 
 

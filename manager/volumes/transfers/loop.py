@@ -16,6 +16,7 @@ from swarmpy.manager.store.tables import VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.store.watch import Watch, keep_watching
+from swarmpy.manager.volumes.lead_transfers import partners
 from swarmpy.manager.volumes.transfers import plan
 from swarmpy.manager.volumes.transfers.claims import affected_users, left_copies
 from swarmpy.manager.volumes.transfers.requests import missing_sources
@@ -130,7 +131,8 @@ class TransferRunner:
         if transfer.is_test:
             await self._write(transfer, partial(_enter, TransferStep.CLEANING))
             return
-        if transfer.deploy_id and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
+        is_awaited = transfer.deploy_id or transfer.lead_id
+        if is_awaited and await self._write(transfer, lambda _, stored: replace(stored, is_staged=True)):
             return
         while True:
             await self._wait(transfer, lambda view, transfer: plan.stop_wait(view, transfer, self._clock.now()))
@@ -235,6 +237,8 @@ class TransferRunner:
                     notes.append(f"an outdated copy of {volume} may be left on node {transfer.old_node_name}")
         if transfer.is_committed and transfer.kind is TransferKind.RESTORE:
             notes += dict.fromkeys(plan.awaited_data(self._store.view(), transfer))
+        for other in () if transfer.is_follower else partners(self._store.view(), transfer):
+            notes += (f"node {other.node_name} keeps the earlier data in volume {name}" for name in other.kept)
         if left := sorted({claim.location for claim in left_copies(self._store.view(), transfer)}):
             notes.append(f"what other services wrote while they lacked the data is kept in {', '.join(left)}")
         await self._write(transfer, partial(plan.end, "; ".join(notes)))

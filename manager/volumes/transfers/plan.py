@@ -29,7 +29,7 @@ from swarmpy.manager.policy.restore_points import holding_deploys, is_held
 from swarmpy.manager.store.tables import NODES, SERVICES, STACK_DEPLOYS, TASKS, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
-from swarmpy.manager.volumes import transitions
+from swarmpy.manager.volumes import lead_transfers, transitions
 from swarmpy.manager.volumes.affinity import affinity_of, has_affinity
 from swarmpy.manager.volumes.transfers import claims
 from swarmpy.manager.volumes.transfers.requests import missing_sources, obstacle
@@ -59,7 +59,9 @@ def abort_reason(view: StoreView, transfer: VolumeTransfer) -> str:
         rollback = view.get(STACK_DEPLOYS, transfer.deploy_id)
         if rollback is None or not rollback.is_active:
             return "the restore of its stack has ended"
-    if transfer.is_committed or (transfer.step is TransferStep.SWAPPING and transfer.is_in_place):
+    if failure := lead_transfers.partner_failure(view, transfer):
+        return failure
+    if transfer.is_committed or lead_transfers.only_goes_forward(view, transfer):
         return ""
     if node.spec.availability is not Availability.ACTIVE and not transfer.is_in_place:
         return f"node {transfer.node_name} was drained or paused"  # the replicas could not start there
@@ -87,6 +89,8 @@ def stop_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
         if not any(deploy.restore and deploy.restore.step is TransferStep.SWAPPING for deploy in rollbacks):
             return "waits for the restore of its stack"
         users = [user for user in users if not is_held(rollbacks, user.task)]
+    if message := lead_transfers.partner_wait(view, transfer):
+        return message
     if transfer.kind is TransferKind.MOVE:
         # A job from `service run` that has no node yet is tied to the old node, where it would find no data after the
         # move. So wait for such jobs too.
@@ -131,9 +135,10 @@ def sync_wait(view: StoreView, transfer: VolumeTransfer) -> str:
     def may_write(user: VolumeUser) -> bool:
         return user.task.occupies_node and not is_away(view, user.task.node_id)
 
-    return next(
-        (f"waits for {user.name} to stop" for user in claims.affected_users(view, transfer) if may_write(user)), ""
-    )
+    followers = () if transfer.is_follower else lead_transfers.partners(view, transfer)
+    users = (user for own in (transfer, *followers) for user in claims.affected_users(view, own))
+    running = (f"waits for {user.name} to stop" for user in users if may_write(user))
+    return lead_transfers.partner_wait(view, transfer) or next(running, "")
 
 
 def commit(
@@ -148,7 +153,7 @@ def commit(
 
 def start_wait(view: StoreView, transfer: VolumeTransfer, now_s: float) -> str:
     """Return a message that names a replica which the transfer stopped and which is not ready yet; empty if none."""
-    return next(_start_waits(view, transfer, now_s), "")
+    return next(_start_waits(view, transfer, now_s), "") or lead_transfers.partner_wait(view, transfer)
 
 
 def _start_waits(view: StoreView, transfer: VolumeTransfer, now_s: float) -> Iterator[str]:

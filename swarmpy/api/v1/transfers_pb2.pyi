@@ -63,6 +63,7 @@ class VolumeTransfer(_message.Message):
     DEPLOY_ID_FIELD_NUMBER: _builtins.int
     IS_STAGED_FIELD_NUMBER: _builtins.int
     DEFECT_FIELD_NUMBER: _builtins.int
+    LEAD_ID_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     version: _builtins.int
     kind: _builtins.str
@@ -83,6 +84,7 @@ class VolumeTransfer(_message.Message):
     deploy_id: _builtins.str
     is_staged: _builtins.bool
     defect: _builtins.str
+    lead_id: _builtins.str
     @_builtins.property
     def volumes(self) -> _containers.RepeatedScalarFieldContainer[_builtins.str]: ...
     @_builtins.property
@@ -115,10 +117,11 @@ class VolumeTransfer(_message.Message):
         deploy_id: _builtins.str = ...,
         is_staged: _builtins.bool = ...,
         defect: _builtins.str = ...,
+        lead_id: _builtins.str = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "created_at", b"created_at", "defect", b"defect", "deploy_id", b"deploy_id", "error", b"error", "id", b"id", "is_canceled", b"is_canceled", "is_committed", b"is_committed", "is_staged", b"is_staged", "kept", b"kept", "kind", b"kind", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "step", b"step", "stopped", b"stopped", "updated_at", b"updated_at", "version", b"version", "volumes", b"volumes"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["backups", b"backups", "created_at", b"created_at", "defect", b"defect", "deploy_id", b"deploy_id", "error", b"error", "id", b"id", "is_canceled", b"is_canceled", "is_committed", b"is_committed", "is_staged", b"is_staged", "kept", b"kept", "kind", b"kind", "lead_id", b"lead_id", "message", b"message", "node_id", b"node_id", "node_name", b"node_name", "old_node_id", b"old_node_id", "old_node_name", b"old_node_name", "step", b"step", "stopped", b"stopped", "updated_at", b"updated_at", "version", b"version", "volumes", b"volumes"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

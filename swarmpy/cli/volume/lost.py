@@ -134,7 +134,7 @@ class VolumeRecovery:
                     continue
                 try:
                     transfers.append(await self._client.backups.restore(volumes, at=self._at))
-                    self._started.update(transfers[-1].volumes)
+                    self._started.update(transfers[-1].volumes, volumes)
                     announce(self._session, transfers[-1])
                 except SwarmError as error:
                     refused[replica] = error.message

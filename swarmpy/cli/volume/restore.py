@@ -151,6 +151,8 @@ async def _preview(session: Session, client: Client, volumes: Sequence[str], opt
         f"{volume} returns to its state of {describe_age(session, backup.point)}, without the writes since then"
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True)
     ]
+    if transfer.lead_id and len(plan.replicas) != 1:
+        at_stake.append("any other members start empty and copy it; their present data is kept until you remove it")
     effects += [*at_stake, *(f"{replica} is stopped briefly" for replica in plan.replicas)]
     # Pin the previewed backups and node. A backup made while the user reads the preview may contain the very data that
     # the user wants to undo.

@@ -295,7 +295,14 @@ class BackupStatus(Model, frozen=True):
     @property
     def name(self) -> str:
         """What users call the data, such as `db`, `/srv/db` or `db@node2`."""
+        if self.is_cluster:
+            return self.volume
         return f"{self.source}@{self.node}" if self.is_copy else self.source or self.volume or "(swarm)"
+
+    @property
+    def is_cluster(self) -> bool:
+        """Whether the backups are a cluster's dumps. `source` and `node` are then those of its latest primary."""
+        return bool(self.source) and not (self.is_copy or self.directory)
 
     @property
     def directory(self) -> str:

@@ -6,6 +6,7 @@ Every backup has a name that is also a valid volume name. It is the id of its st
     a volume                                shop_data              shop_data
     a directory on a node                   /srv/uploads           shop_host-uploads-5e0c41a7
     one of several nodes' copies of those   shop_data@node2        shop_data.at-node2
+    the dump of the cluster `shop_db`       shop_db                shop_db
 
 An entry of `exclude` names a mount, or is a pattern. For a volume that is mounted at `/data`:
 
@@ -24,10 +25,11 @@ from fnmatch import fnmatchcase
 from itertools import zip_longest
 from typing import Final
 
+from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.spec.payloads import writable_archives
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.storage.image_volumes import volume_name
-from swarmpy.model.storage.mount_records import MountRecord, Origin, database_mounts, mounts_of
+from swarmpy.model.storage.mount_records import MountRecord, Origin, Sharing, database_mounts, mounts_of
 from swarmpy.model.storage.mounts import is_system_path, normalize_path
 from swarmpy.model.storage.volume import PROJECT_PATH_LABEL
 
@@ -73,6 +75,23 @@ def dumped_mounts(spec: ServiceSpec) -> list[MountRecord]:
     declared = [record for record in saved_mounts(spec) if record.origin in (Origin.VOLUME, Origin.NODE)]
     volumes, databases = [record for record in declared if not record.path], database_mounts(mounts_of(spec.task).local)
     return volumes or [record for record in declared if record in databases] or declared
+
+
+def is_dumped_cluster(spec: ServiceSpec) -> bool:
+    """Return whether each replica has a copy of one database, so that one dump of the primary stands for them all."""
+    mounts = dumped_mounts(spec) if _is_dumped(spec) and spec.task.container.has_primary_check else []
+    return any(record.sharing is Sharing.SLOT and not record.path for record in mounts)
+
+
+def moves_as_dump(before: ServiceSpec, spec: ServiceSpec) -> bool:
+    """Return whether an update turns a single database into a cluster with other volumes, or the reverse."""
+    if is_dumped_cluster(before) == is_dumped_cluster(spec) or not (_is_dumped(before) and _is_dumped(spec)):
+        return False
+    return {record.source for record in dumped_mounts(before)}.isdisjoint(new.source for new in dumped_mounts(spec))
+
+
+def _is_dumped(spec: ServiceSpec) -> bool:
+    return spec.backup is not None and spec.backup.mode is BackupMode.DUMP
 
 
 def names_mount(entry: str, spec: ServiceSpec, record: MountRecord) -> bool:

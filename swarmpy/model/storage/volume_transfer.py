@@ -62,8 +62,9 @@ class VolumeTransfer(Model, frozen=True):
         backups: for a restore, the backup that each volume gets.
         deploy_id: set if the transfer is part of a stack rollback that restores data. That rollback decides when the
             new data is swapped in.
-        is_staged: the transfer is part of such a rollback, and its staging volumes hold all of the new data.
+        is_staged: the transfer waits for such a rollback or has a lead, and its staging volumes are complete.
         defect: what a restore test has found to be wrong with the backup. Its `error` means that it could not run.
+        lead_id: in the restore of a cluster, the transfer that loads the dump, which may be this one.
     """
 
     id: str = ""
@@ -87,6 +88,7 @@ class VolumeTransfer(Model, frozen=True):
     deploy_id: str = ""
     is_staged: bool = False
     defect: str = ""
+    lead_id: str = ""
 
     @property
     def name(self) -> str:
@@ -107,6 +109,11 @@ class VolumeTransfer(Model, frozen=True):
     @property
     def is_test(self) -> bool:
         return self.kind is TransferKind.TEST
+
+    @property
+    def is_follower(self) -> bool:
+        """Whether it gives a cluster's member an empty volume, since its lead loads the backup into another."""
+        return self.lead_id not in ("", self.id)
 
     @property
     def has_ended(self) -> bool:

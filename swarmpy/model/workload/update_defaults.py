@@ -13,6 +13,7 @@ from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.networking.network import HOST
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
 from swarmpy.model.states import FailureAction, UpdateOrder
+from swarmpy.model.storage.backup_scope import moves_as_dump
 from swarmpy.model.storage.engines import DATABASE_LABEL, database_versions, is_scratch, server_engine
 from swarmpy.model.storage.image_volumes import uncovering_paths
 from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
@@ -49,6 +50,8 @@ def with_safe_defaults(spec: ServiceSpec, *, has_clients: bool) -> ServiceSpec:
 def safe_update_policy(previous: ServiceSpec | None, spec: ServiceSpec, *, has_clients: bool) -> UpdateConfig:
     """Return the safe settings for the update from `previous` to `spec`."""
     update = with_safe_defaults(spec, has_clients=has_clients).update
+    if previous is not None and moves_as_dump(previous, spec):  # no member of a new cluster is ready without the others
+        update = replace(update, parallelism=0, order=UpdateOrder.STOP_FIRST)
     if previous is not None and has_new_image_for_data(previous, spec) and _has_default_for_data(spec):
         return replace(update, failure_action=FailureAction.PAUSE)
     return update

@@ -4,16 +4,21 @@
     before a network cut changes that.
 78. A missing or unready primary is a critical issue. Updates and reboots take the primary last, and an update
     waits while there is none.
+79. The service's dump is made in the primary, and its restore replaces every member.
 """
 
 from __future__ import annotations
 
 from msgspec.structs import replace
 
+from swarmpy.manager.store.tables import BACKUP_TARGETS
 from swarmpy.model.alerts.issues import Severity
+from swarmpy.model.spec.backup_policy import BackupMode, BackupPolicy
 from swarmpy.model.spec.service_spec import Healthcheck
+from swarmpy.model.storage.backup_target import TargetAccess, TargetCredentials
 from swarmpy.model.workload.rollout_progress import is_rolling_out
 from swarmpy.rpc.convert import to_proto
+from swarmpy.security.recovery_key import new_recovery_key
 from swarmpy.worker.health.probe import TIMED_OUT, ProbeResult
 from tests.sim.production import health_services as services
 from tests.sim.production.actor import operation
@@ -26,6 +31,8 @@ from tests.sim.production.model import ADMIN, Model
 from tests.sim.production.terminal import run_command
 from tests.sim.production.worker import Process
 
+DUMP = BackupPolicy("@yearly", mode=BackupMode.DUMP, dump_command=("save",), restore_command=("load",))
+LOGIN = TargetCredentials(username="id", password="key")
 FOLLOWS_S = 4.0
 """How soon traffic follows a claim. A node takes longer to count as down."""
 
@@ -182,6 +189,21 @@ class Primaries(FailingChecks):
         await self._wait_until(lambda: not any(self.cluster.node(name).reboot for name in nodes), 3 * RECOVERY_S)
         assert not any(self.cluster.node(name).reboot for name in nodes), "rule 78: the reboots have not ended"
         assert observer.stopped_leaders == before + 1, "rule 78: the reboots have not moved the role exactly once"
+
+    @operation(1)
+    async def restore_dump(self) -> None:
+        cluster, observer = self.cluster, self._observer
+        if not cluster.store.view().all(BACKUP_TARGETS):
+            access = TargetAccess(url="s3://host/a", credentials=LOGIN, recovery_key=new_recovery_key(bytes))
+            await cluster.call_backups(ADMIN, "AddTarget", name="main", access=to_proto(access))
+        await self._change(replace(cluster.service(MEMBERS).spec, backup=DUMP))
+        count, members = len(cluster.backup_store.points[MEMBERS]), self._members()
+        await cluster.call_backups(ADMIN, "RunBackups", ref=MEMBERS, work="backup")
+        await self._wait_until(lambda: len(cluster.backup_store.points[MEMBERS]) > count, RECOVERY_S)
+        assert [cluster.backup_store.sources[MEMBERS].path] == members[0].volumes, "rule 79: a standby was dumped"
+        await cluster.call_restores(ADMIN, "RestoreVolumes", volumes=[MEMBERS])
+        await self._wait_until(lambda: not cluster.transfers(), RECOVERY_S)
+        assert not any(process in observer.live(MEMBERS) for process in members), "rule 79: a member was not replaced"
 
     def _members(self) -> list[Process]:
         """Return the primary, and then the standbys in a random order."""

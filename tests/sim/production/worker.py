@@ -627,6 +627,10 @@ class Worker:
         elif not process.status.state.is_stopped:
             self._set_status(process, state=TaskState.SHUTDOWN, ready=False)
 
+    def claim_primary(self, process: Process, revision: int) -> None:
+        """Report the result of a task's primary check: a store revision for yes, and 0 for no."""
+        self._set_status(process, primary_claim=revision)
+
     def _set_status(self, process: Process, **fields) -> None:
         at = self._clock.now() if "state" in fields else process.status.at
         process.status = replace(process.status, at=at, **fields)
