@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.api.v1 import host_paths_pb2_grpc
-from swarmpy.errors import SwarmError, invalid
+from swarmpy.errors import SwarmError, invalid, precondition
 from swarmpy.manager.access.admission import may_bind
 from swarmpy.manager.access.caller import current_caller
 from swarmpy.manager.node_calls.client import open_node_client
@@ -22,6 +22,8 @@ from swarmpy.model.access.users import Role
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec
 from swarmpy.model.states import VolumeAffinity
+from swarmpy.model.storage.backup import too_large_error
+from swarmpy.model.storage.backup_scope import unnamed_directories
 from swarmpy.model.storage.host_paths import MAX_PATHS, FoundPaths, PathLocations
 from swarmpy.model.storage.mount_records import mounts_of
 from swarmpy.model.storage.mounts import is_single_replica
@@ -40,14 +42,16 @@ _NODES_AT_ONCE: Final = 32
 _TIMEOUT_S: Final = 4.0
 _LABELS: Final = (LOCAL_PATHS_LABEL, START_NODES_LABEL)
 
-FindPaths = Callable[[str, Sequence[str]], Awaitable[FoundPaths]]
-"""Takes a node ID and paths, and returns the paths that exist on that node."""
+FindPaths = Callable[[str, Sequence[str], Sequence[str]], Awaitable[FoundPaths]]
+"""Takes a node ID, paths and those of them to measure, and returns the paths that exist on that node."""
 
 
-async def find_through_tunnel(state_dir: Path, node_id: str, paths: Sequence[str]) -> FoundPaths:
+async def find_through_tunnel(
+    state_dir: Path, node_id: str, paths: Sequence[str], measured: Sequence[str]
+) -> FoundPaths:
     """Return the paths that exist on a node, asking through the manager that has this state directory."""
     async with open_node_client(state_dir, node_id) as node:
-        return await node.examine_paths(paths, timeout_s=_TIMEOUT_S)
+        return await node.examine_paths(paths, measured, timeout_s=_TIMEOUT_S)
 
 
 class PathLocator:
@@ -62,6 +66,7 @@ class PathLocator:
 
         A stack's plan does the same for all its services at once.
         """
+        await self.check_sizes(spec)
         view = self._store.view()
         before = next((service.spec for service in view.find(SERVICES, "name", spec.name)), None)
         written = set(written_directories(spec.task))
@@ -81,7 +86,15 @@ class PathLocator:
         labels = placement_labels(spec, local, nodes, locations, is_new=before is None) if local else {}
         return replace(spec, labels=spec.labels | labels), locations.without_files(new)
 
-    async def locate(self, stack: str, requested: Sequence[str]) -> PathLocations:
+    async def check_sizes(self, spec: ServiceSpec) -> None:
+        """Raise if a spec adds a directory to its backups that is too large to be saved unless the policy names it."""
+        view, stack = self._store.view(), spec.labels.get(STACK_LABEL, "")
+        known = {path for old in view.find(SERVICES, "name", spec.name) for path in unnamed_directories(old.spec)}
+        added = sorted(unnamed_directories(spec) - known)
+        for path in sorted(frozenset[str]().union(*(await self.locate(stack, added, measure=True)).large.values())):
+            raise precondition(f"directory {path} would get no backup, because {too_large_error(path)}")
+
+    async def locate(self, stack: str, requested: Sequence[str], *, measure: bool = False) -> PathLocations:
         if len(requested) > MAX_PATHS:
             raise invalid(f"a stack can have at most {MAX_PATHS} bind mount sources, not {len(requested)}")
         caller, view = current_caller(), self._store.view()
@@ -91,11 +104,11 @@ class PathLocator:
         async def query_node(node_id: str) -> None:
             try:
                 async with self._slots:
-                    result = await self._find(node_id, paths)
+                    result = await self._find(node_id, paths, paths if measure else ())
             except SwarmError as error:
                 locations.failed[node_id] = error.message
             else:
-                locations.found[node_id] = result.found
+                locations.found[node_id], locations.large[node_id] = result.found, result.large
                 locations.local[node_id], locations.empty[node_id] = result.local, result.empty
 
         async with asyncio.TaskGroup() as group:

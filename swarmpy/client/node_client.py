@@ -126,16 +126,16 @@ class NodeClient:
         response: node_pb2.RebootResponse = await self._call(self._stub(node_pb2, "Machine").Reboot, request)
         return response.refusal
 
-    async def examine_paths(self, paths: Sequence[str], *, timeout_s: float | None = None) -> FoundPaths:
+    async def examine_paths(self, paths: Sequence[str], measured: Sequence[str], *, timeout_s: float) -> FoundPaths:
         """Return the paths that exist on the node, and what they are.
 
         This call is for managers, and is not a stable API. Use `HostPaths.locate`.
         """
         from swarmpy.api.v1 import host_paths_pb2
 
-        request = host_paths_pb2.FindPathsRequest(paths=paths)
+        request = host_paths_pb2.FindPathsRequest(paths=paths, measured=measured)
         response = await self._call(self._stub(host_paths_pb2, "NodePaths").FindPaths, request, timeout_s)
-        return FoundPaths(frozenset(response.found), frozenset(response.local), frozenset(response.empty))
+        return FoundPaths(*map(frozenset, (response.found, response.local, response.empty, response.large)))
 
     async def measure_paths(
         self, source: str, targets: Sequence[tuple[str, bool]], *, timeout_s: float | None = None

@@ -55,7 +55,11 @@ async def test_all_that_services_write_is_saved_and_a_directory_is_restored_on_r
         create_repositories(tmp_path / "nfs", key, data, copy_backup_name("shop_state", name), *directories)
         add = ("backup", "target", "add", "--recovery-key-file=-", "main", str(tmp_path / "nfs"))
         await run(node, *add, stdin=key.encode())
-        await run(node, "stack", "deploy", "--resolve-image", "never", "-c", str(project / "stack.yml"), "shop")
+        deploy = ("stack", "deploy", "--resolve-image", "never", "-c", str(project / "stack.yml"), "shop")
+        assert f"include: [{host}/films]" in (await run(node, *deploy, check=False)).err
+        os.truncate(host / "films/long", 1)
+        await run(node, *deploy)
+        os.truncate(host / "films/long", MAX_UNNAMED_BYTES + 1)
         files += (data_dir(node, data) / "file", data_dir(node, "shop_state") / "file")
         for file in files[-2:]:
             file.write_text("saved")

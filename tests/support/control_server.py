@@ -388,7 +388,7 @@ def _connect_to_no_node(node_id: str) -> NoReturn:
     raise SwarmError(Code.UNAVAILABLE, f"node {node_id} of the fake cluster has no worker", retryable=False)
 
 
-async def _find_no_paths(node_id: str, paths: Sequence[str]) -> FoundPaths:
+async def _find_no_paths(node_id: str, paths: Sequence[str], measured: Sequence[str]) -> FoundPaths:
     return FoundPaths(frozenset())
 
 

@@ -94,18 +94,19 @@ class AccessHarness:
         self.forwarder = LeaderForwarder(SimpleNamespace(is_leader=True), {}.__getitem__, SystemClock())
         self.on_read_barrier = partial(asyncio.sleep, 0)
         self.node_paths, self.surveys, self.queries = {}, {}, []
-        self.local_paths, self.empty_paths = set(), {}
+        self.local_paths, self.empty_paths, self.large_paths = set(), {}, set()
         self._stack, self._tokens = stack, 0
         stack.push_async_callback(self.admin.aclose)
 
     async def read_barrier(self):
         await self.on_read_barrier()
 
-    async def find_paths(self, node_id, paths):
+    async def find_paths(self, node_id, paths, measured):
         if isinstance(present := self.node_paths.get(node_id, ()), Exception):
             raise present
         found = frozenset(paths) & frozenset(present)
-        return FoundPaths(found, found & self.local_paths, found.intersection(self.empty_paths.get(node_id, ())))
+        empty, large = found.intersection(self.empty_paths.get(node_id, ())), found.intersection(measured)
+        return FoundPaths(found, found & self.local_paths, empty, large & self.large_paths)
 
     async def survey(self, node_id, query):
         self.queries.append(query)

@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import enum
 import os
+import time
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
+from itertools import accumulate, takewhile
 from pathlib import Path
 from typing import Any, Final
 
@@ -15,8 +17,10 @@ import structlog
 from swarmpy.api.v1 import host_paths_pb2 as pb
 from swarmpy.api.v1 import host_paths_pb2_grpc
 from swarmpy.errors import precondition
+from swarmpy.model.storage.backup import MAX_UNNAMED_BYTES
 from swarmpy.model.storage.mounts import NETWORK_FILE_SYSTEMS, is_system_path
 from swarmpy.util.aio.dedicated_thread import run_in_dedicated_thread
+from swarmpy.util.trees import walk_status
 from swarmpy.worker.volume.data_search import SearchRoot, find_data
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
 from swarmpy.worker.volume.mount_syscalls import mount_types
@@ -38,7 +42,7 @@ class PathKind(enum.Enum):
 class NodePathsServicer(host_paths_pb2_grpc.NodePathsServicer):
     async def FindPaths(self, request: pb.FindPathsRequest, context: Any) -> pb.FindPathsResponse:  # noqa: N802  # the proto's name
         try:
-            return await run_in_dedicated_thread(partial(_find, request.paths), _TIMEOUT_S)
+            return await run_in_dedicated_thread(partial(_find, request.paths, request.measured), _TIMEOUT_S)
         except TimeoutError as error:
             raise precondition(f"the node's file system did not respond within {_TIMEOUT_S:g} s") from error
 
@@ -85,10 +89,18 @@ def is_on_file_server(path: str, mounts: Sequence[tuple[str, str]]) -> bool:
     return kind.removeprefix("fuse.") in NETWORK_FILE_SYSTEMS
 
 
-def _find(paths: Sequence[str]) -> pb.FindPathsResponse:
+def _find(paths: Sequence[str], measured: Sequence[str]) -> pb.FindPathsResponse:
     found = list(filter(_may_exist, paths))
     local = (path for path in found if _kind_of(path) in (PathKind.LOCAL_DIRECTORY, PathKind.LOCAL_FILE))
-    return pb.FindPathsResponse(found=found, local=local, empty=filter(has_no_files, found))
+    large = filter(partial(_is_large, time.monotonic() + _TIMEOUT_S / 2), measured)
+    return pb.FindPathsResponse(found=found, local=local, empty=filter(has_no_files, found), large=large)
+
+
+def _is_large(deadline_s: float, path: str) -> bool:
+    """Return whether a local directory is seen to exceed `MAX_UNNAMED_BYTES` in time. Its backup counts all files."""
+    entries = walk_status(f"{path}/.", lambda *_: None) if _kind_of(path) is PathKind.LOCAL_DIRECTORY else ()
+    sizes = (info.st_size for _, info in takewhile(lambda _: time.monotonic() < deadline_s, entries))
+    return any(size_bytes > MAX_UNNAMED_BYTES for size_bytes in accumulate(sizes))
 
 
 def _kind_of(path: str) -> PathKind | None:

@@ -150,6 +150,10 @@ class StackPlanner:
             sources = {*literal_paths(spec), *written_directories(spec.task)}
             labels = placement_labels(spec, sources, nodes, locations, relative, is_new=spec.name not in self._before)
             labeled.append(replace(spec, labels=spec.labels | labels))
+            try:
+                await self._locator.check_sizes(spec)
+            except SwarmError as error:
+                self._report(Severity.ERROR, spec.name, [Problem("backup", error.message)])
             await asyncio.sleep(0)
         return labeled
 

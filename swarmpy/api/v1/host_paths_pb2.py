@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/host_paths.proto\x12\x0eswarmpy.api.v1\"2\n\x12LocatePathsRequest\x12\r\n\x05stack\x18\x01 \x01(\t\x12\r\n\x05paths\x18\x02 \x03(\t\"(\n\x13LocatePathsResponse\x12\x11\n\tlocations\x18\x01 \x01(\x0c\"!\n\x10\x46indPathsRequest\x12\r\n\x05paths\x18\x01 \x03(\t\"@\n\x11\x46indPathsResponse\x12\r\n\x05\x66ound\x18\x01 \x03(\t\x12\r\n\x05local\x18\x02 \x03(\t\x12\r\n\x05\x65mpty\x18\x03 \x03(\t2c\n\tHostPaths\x12V\n\x0bLocatePaths\x12\".swarmpy.api.v1.LocatePathsRequest\x1a#.swarmpy.api.v1.LocatePathsResponse2]\n\tNodePaths\x12P\n\tFindPaths\x12 .swarmpy.api.v1.FindPathsRequest\x1a!.swarmpy.api.v1.FindPathsResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1fswarmpy/api/v1/host_paths.proto\x12\x0eswarmpy.api.v1\"2\n\x12LocatePathsRequest\x12\r\n\x05stack\x18\x01 \x01(\t\x12\r\n\x05paths\x18\x02 \x03(\t\"(\n\x13LocatePathsResponse\x12\x11\n\tlocations\x18\x01 \x01(\x0c\"3\n\x10\x46indPathsRequest\x12\r\n\x05paths\x18\x01 \x03(\t\x12\x10\n\x08measured\x18\x02 \x03(\t\"O\n\x11\x46indPathsResponse\x12\r\n\x05\x66ound\x18\x01 \x03(\t\x12\r\n\x05local\x18\x02 \x03(\t\x12\r\n\x05\x65mpty\x18\x03 \x03(\t\x12\r\n\x05large\x18\x04 \x03(\t2c\n\tHostPaths\x12V\n\x0bLocatePaths\x12\".swarmpy.api.v1.LocatePathsRequest\x1a#.swarmpy.api.v1.LocatePathsResponse2]\n\tNodePaths\x12P\n\tFindPaths\x12 .swarmpy.api.v1.FindPathsRequest\x1a!.swarmpy.api.v1.FindPathsResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -36,11 +36,11 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_LOCATEPATHSRESPONSE']._serialized_start=103
   _globals['_LOCATEPATHSRESPONSE']._serialized_end=143
   _globals['_FINDPATHSREQUEST']._serialized_start=145
-  _globals['_FINDPATHSREQUEST']._serialized_end=178
-  _globals['_FINDPATHSRESPONSE']._serialized_start=180
-  _globals['_FINDPATHSRESPONSE']._serialized_end=244
-  _globals['_HOSTPATHS']._serialized_start=246
-  _globals['_HOSTPATHS']._serialized_end=345
-  _globals['_NODEPATHS']._serialized_start=347
-  _globals['_NODEPATHS']._serialized_end=440
+  _globals['_FINDPATHSREQUEST']._serialized_end=196
+  _globals['_FINDPATHSRESPONSE']._serialized_start=198
+  _globals['_FINDPATHSRESPONSE']._serialized_end=277
+  _globals['_HOSTPATHS']._serialized_start=279
+  _globals['_HOSTPATHS']._serialized_end=378
+  _globals['_NODEPATHS']._serialized_start=380
+  _globals['_NODEPATHS']._serialized_end=473
 # @@protoc_insertion_point(module_scope)

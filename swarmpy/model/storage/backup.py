@@ -356,10 +356,7 @@ class BackupStatus(Model, frozen=True):
     def omission_error(self) -> str:
         """Why data that the policy covers is not saved, with the fix; empty unless a user has to act."""
         if self.left_out == Omission.TOO_LARGE:
-            return (
-                f"it has more than {human_bytes(MAX_UNNAMED_BYTES)}, so it is saved only if you name it: add "
-                f"`include: [{self.source}]` to `x-swarmpy.backup`, or `exclude` to leave it out"
-            )
+            return too_large_error(self.source)
         if self.left_out == Omission.MISSING:
             return f"node {self.node} does not have it, or its disk does not respond: mount that, or restore it"
         return ""
@@ -403,6 +400,13 @@ class BackupStatus(Model, frozen=True):
             BackupState.OK: self.latest,
         }
         return next((state for state, applies in conditions.items() if applies), BackupState.SCHEDULED)
+
+
+def too_large_error(path: str) -> str:
+    return (
+        f"it has more than {human_bytes(MAX_UNNAMED_BYTES)}, and is saved only if you name it: add "
+        f"`include: [{path}]` to `x-swarmpy.backup`, or `exclude` to leave it out"
+    )
 
 
 def swarm_status_id(target: str) -> str:

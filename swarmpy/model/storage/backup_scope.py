@@ -94,6 +94,15 @@ def _is_dumped(spec: ServiceSpec) -> bool:
     return spec.backup is not None and spec.backup.mode is BackupMode.DUMP
 
 
+def unnamed_directories(spec: ServiceSpec) -> set[str]:
+    """Return the paths on a node that a spec's backups cover only up to a size, since `include` does not name them."""
+    if (policy := spec.backup) is None:
+        return set()
+    dumped = dumped_mounts(spec) if _is_dumped(spec) else []
+    files = (record for record in saved_mounts(spec) if record.path and record not in dumped)
+    return {record.path for record in files if not any(names_mount(entry, spec, record) for entry in policy.include)}
+
+
 def names_mount(entry: str, spec: ServiceSpec, record: MountRecord) -> bool:
     """Return whether an entry is a mount's target, or its source as a stack file or a flag gives it."""
     if entry.startswith("/"):

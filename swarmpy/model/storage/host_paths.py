@@ -15,6 +15,7 @@ class FoundPaths(Model, frozen=True):
     found: frozenset[str] = frozenset()
     local: frozenset[str] = frozenset()
     empty: frozenset[str] = frozenset()
+    large: frozenset[str] = frozenset()
 
 
 class PathLocations(Model, frozen=True):
@@ -27,6 +28,7 @@ class PathLocations(Model, frozen=True):
         local: the paths that are directories or files for data on the node's own disks, by node id.
         empty: the paths that are directories without files, by node id. Releases before 0.8.0 report neither this nor
             `local`.
+        large: the measured directories that exceed `MAX_UNNAMED_BYTES`, by node id.
     """
 
     found: dict[str, frozenset[str]] = {}
@@ -34,6 +36,7 @@ class PathLocations(Model, frozen=True):
     forbidden: frozenset[str] = frozenset()
     local: dict[str, frozenset[str]] = {}
     empty: dict[str, frozenset[str]] = {}
+    large: dict[str, frozenset[str]] = {}
 
     def nodes_with_files(self, path: str) -> set[str]:
         """Return the ids of the nodes that have a path, and have not found it empty."""

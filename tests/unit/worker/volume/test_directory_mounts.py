@@ -5,6 +5,7 @@ import os
 import pytest
 
 from swarmpy.api.v1.host_paths_pb2 import FindPathsRequest
+from swarmpy.model.storage.backup import MAX_UNNAMED_BYTES
 from swarmpy.worker.volume.directory_mounts import DirectoryMountLog, has_no_files
 from swarmpy.worker.volume.host_paths import NodePathsServicer, PathKind, examine_directories
 from tests.support.projects import write_files
@@ -52,3 +53,12 @@ async def test_a_deploy_learns_that_a_regular_file_is_local(tmp_path):
     (file := tmp_path / "app.sqlite3").touch()
     request = FindPathsRequest(paths=[str(tmp_path), str(file), "/dev/null"])
     assert list((await NodePathsServicer().FindPaths(request, None)).local) == [str(tmp_path), str(file)]
+
+
+async def test_only_the_requested_directories_are_measured(tmp_path):
+    write_files(tmp_path, {"large/a/film": "", "small/photo": "x"})
+    os.truncate(tmp_path / "large/a/film", MAX_UNNAMED_BYTES + 1)
+    (tmp_path / "link").symlink_to("large")
+    paths = [str(tmp_path / name) for name in ("large", "link", "small", "missing")]
+    request = FindPathsRequest(paths=[str(tmp_path), *paths], measured=paths)
+    assert list((await NodePathsServicer().FindPaths(request, None)).large) == paths[:2]

@@ -282,3 +282,22 @@ async def test_a_service_may_return_to_its_own_copy_of_a_split_volume(shop, node
     await claim(shop, "shop_worker", "shop_data", node)
     write(shop, pinned("web", "data:/data", "a"), pinned("worker", "data:/data", "b"))
     assert ("keep them on different nodes" in await shop.run(status=status)) == bool(status)
+
+
+@pytest.mark.parametrize(("backup", "status"), [("{}", 1), ("{include: [/up]}", 0), ("{exclude: [/srv/up]}", 0)])
+async def test_a_large_directory_joins_the_backups_only_by_name(shop, backup, status):
+    await prepare(shop)
+    shop.api.large_paths = {"/srv/up"}
+    write(shop, f"web: {{image: web, volumes: ['/srv/up:/up', 'data:/d'], x-swarmpy: {{backup: {backup}}}}}")
+    assert ("include: [/srv/up]" in await shop.run(DEPLOY, status=status)) == bool(status)
+
+
+async def test_a_directory_that_has_grown_blocks_no_deploy_or_update(shop):
+    await prepare(shop)
+    for image in ("web:1", "web:2"):
+        write(shop, f"web: {{image: '{image}', volumes: ['/srv/up:/up'], x-swarmpy: {{backup: {{}}}}}}")
+        await shop.run(DEPLOY)
+        shop.api.large_paths = {"/srv/up"}
+    await shop.run(f"{UPDATE} --env-add A=1 shop_web")
+    added = f"{CREATE} --name other --backup-schedule @daily --mount type=bind,src=/srv/up,dst=/up web"
+    assert "include: [/srv/up]" in await shop.run(added, status=1)
