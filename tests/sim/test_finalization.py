@@ -75,6 +75,9 @@ class CheckResults(TaskObserver):
     def result_of(self, process):
         return ProbeResult(not self.is_failing)
 
+    def result_of_other(self, process, command):
+        return ProbeResult(True)
+
     def exits(self, process):
         return False
 
