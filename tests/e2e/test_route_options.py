@@ -105,7 +105,7 @@ async def test_a_site_needs_no_proxy_of_its_own(node):
 
 def recipe():
     """Return the manual's environment for oauth2-proxy, its route, and the route of a tool."""
-    section = (ROOT / "docs/reference/route-options.md").read_text().partition("### oauth2-proxy")[2]
+    section = (ROOT / "examples/logins/README.md").read_text().partition("## oauth2-proxy")[2]
     blocks = re.findall(r"```yaml\n(.*?)```", section, re.DOTALL)[:2]
     login, tool = (next(iter(parse(text, "manual").mapping["services"].mapping.values())).mapping for text in blocks)
     environment = {name: node.value for name, node in login["environment"].mapping.items()}

@@ -67,7 +67,7 @@ def add_addresses(location, number):
 @contextlib.contextmanager
 def run_load_balancer(swarm):
     """Run HAProxy with the manual's configuration."""
-    (text,) = (block.text for block in blocks("docs/reference/https.md") if "send-proxy-v2" in block.text)
+    (text,) = (block.text for block in blocks("examples/proxies/README.md") if "send-proxy-v2" in block.text)
     (config := swarm.root / "balancer.cfg").write_text(text.replace("203.0.113.", "10.83.0."))
     command = [*swarm.hosts.locate(BALANCER).nsenter, "haproxy", "-db", "-q", "-n", "100", "-f", config]
     with subprocess.Popen(command) as process:
