@@ -23,10 +23,10 @@ def test_generated_page_is_current(path):
     assert is_current, f"{path} is out of date: run `make reference`"
 
 
-def listed_in(index):
-    """Return the headings and pages in an index's tables, in order, with paths relative to docs/."""
+def listed_in(index, marker):
+    """Return the headings and the pages whose lines start with `marker`, in order, with paths relative to docs/."""
     text = (site.ROOT / "docs" / index).read_text()
-    entries = re.findall(r"^(?:#{2,3} (.+)|\| \[.*?\]\((.*?)\))", text, re.MULTILINE)
+    entries = re.findall(rf"^(?:###? (.+)|{re.escape(marker)} \[.*?\]\((.*?)\))", text, re.MULTILINE)
     return [heading or posixpath.normpath(posixpath.join(posixpath.dirname(index), page)) for heading, page in entries]
 
 
@@ -39,7 +39,7 @@ def test_indexes_list_and_group_the_pages_as_the_navigation_does():
     entries = [
         group or page for group, page in re.findall(r"^ +- (?:(\w[\w ]*):|(\S+\.md))$", navigation, re.MULTILINE)
     ]
-    assert entries == [*listed_in("index.md"), "Reference", REFERENCE_INDEX, *listed_in(REFERENCE_INDEX)]
+    assert entries == [*listed_in("index.md", "|"), "Reference", REFERENCE_INDEX, *listed_in(REFERENCE_INDEX, "-")]
 
 
 def test_navigation_lists_every_page():
