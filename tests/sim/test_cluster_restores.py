@@ -20,6 +20,7 @@ from tests.sim.production.terminal import run_command
 from tests.sim.test_backups import DUMP, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
+from tests.sim.test_updates import SUCCEEDED, deployed, ready_made, wiki, with_container
 
 PRIMARY_CHECK = Healthcheck(test=("CMD", "primary"))
 
@@ -29,15 +30,16 @@ class ClusterWorld(BackupWorld):
 
     leader = 2
 
-    async def make_cluster(self) -> None:
-        self.cluster.start_client(self._check_primaries())
+    async def make_cluster(self, max_replicas=1) -> None:
+        self.cluster.start_client(self.check_primaries())
         task = self.cluster.service(QUORUM).spec.task
-        container, placement = replace(task.container, primary=PRIMARY_CHECK), replace(task.placement, max_replicas=1)
+        container = replace(task.container, primary=PRIMARY_CHECK)
+        placement = replace(task.placement, max_replicas=max_replicas)
         await self.change(QUORUM, task=replace(task, container=container, placement=placement))
         await self.cluster.wait(60)
         await self.back_up(DUMP, QUORUM)
 
-    async def _check_primaries(self) -> None:
+    async def check_primaries(self) -> None:
         while True:
             for worker in self.cluster.workers.values():
                 for process in worker.processes.values():
@@ -193,12 +195,28 @@ async def test_a_lost_member_gets_another_node_if_there_is_one(world):
 
 
 @scenario
-async def test_the_dump_is_the_backup_of_a_cluster_that_has_lost_all_members(world):
-    await world.make_cluster()
+async def test_a_cluster_that_has_lost_all_members_is_restored_once(world):
+    await world.make_cluster(max_replicas=0)
     for member in world.members():
         await world.lose(member.node)
-    lost = [loss for loss in find_lost_data(world.cluster.store.view(), {}) if loss.source != DATA]
-    assert [(loss.has_backups, loss.backup) for loss in lost] == [(True, QUORUM)] * 3
+    result = await run_command(world.cluster, "volume", "restore", "--lost", "--yes")
+    assert result.output.count("Restoring volume") == 1, result.output
+    await world.until(lambda: not world.cluster.transfers())
+    assert not any(transfer.error for transfer in world.restores())
+    assert len(world.members()) == 3 and min(world.first_writes()) == world.saved(QUORUM)[0]
+
+
+@scenario
+async def test_a_rollback_with_data_restores_the_whole_cluster(world):
+    world.cluster.start_client(world.check_primaries())
+    members = ready_made("db", 1, volume="db-{{.Task.Slot}}", backup=DUMP, mode=ServiceMode(replicas=3))
+    members = with_container(members, primary=PRIMARY_CHECK)
+    app = await deployed(world, members, wiki(1))
+    deploy = await app.deploy(members, wiki(2))
+    assert deploy.result is SUCCEEDED and not deploy.run.restore_point.omitted
+    before = world.first_writes("app_db")
+    assert (await app.return_with_data()).result is SUCCEEDED
+    assert [write for write in world.first_writes("app_db") if write in before] == world.saved("app_db")[:1]
 
 
 @scenario
