@@ -126,6 +126,11 @@ class KernelConnections:
         with _os_errors():
             return await asyncio.to_thread(self._reset, addresses, _abort_clients)
 
+    async def reset_forwarded(self, addresses: Collection[TaskAddress]) -> int:
+        """Like `reset`, but only for the connections that the kernel forwards from this node's ports."""
+        with _os_errors():
+            return await asyncio.to_thread(_reset_forwarded, addresses)
+
     async def redirect_connects(self, addresses: Collection[TaskAddress]) -> int:
         """Make tasks' unanswered connection attempts to these addresses try another backend, and return their number.
 

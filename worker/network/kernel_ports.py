@@ -26,6 +26,7 @@ from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.port_publisher import DnatRoute
 from swarmpy.worker.network.task_liveness import PortAddress
 from swarmpy.worker.network.udp_flows import UdpFlowMigrator
+from swarmpy.worker.network.view import TaskAddress
 
 TRANSPORTS: Final[Mapping[Transport, host_rules.Transport]] = {Transport.TCP: "tcp", Transport.UDP: "udp"}
 _LARGE_DATAGRAMS: Final = "the kernel would drop UDP datagrams that exceed the mesh's MTU and must not be fragmented"
@@ -175,6 +176,15 @@ class PublishedPortDnatRules:
                 found.update(matching)
         self._unanswered = frozenset(unanswered)
         return frozenset(found)
+
+    def container_addresses(self, host_ports: Iterable[TaskAddress]) -> list[TaskAddress]:
+        """Return the addresses to which DNAT forwards instead of those host ports that belong to local containers."""
+        targets = ((task, self._target(PortAddress(task.address, task.port))) for task in host_ports if task.port)
+        return [
+            task._replace(address=str(target.address), port=target.port)
+            for task, target in targets
+            if str(target.address) != task.address
+        ]
 
     def remove(self) -> None:
         """Delete the table, leaving all ports to the load balancer. Established connections are unaffected."""

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import random
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -55,7 +55,7 @@ from swarmpy.worker.network.pending_connects import ConnectionSweeper
 from swarmpy.worker.network.port_publisher import DnatRoute, PortPublisher
 from swarmpy.worker.network.records import DnatRouteRecord, StoredNetwork, TaskNetworkConfigStore
 from swarmpy.worker.network.snapshot import PrivatePort, VipUpdate
-from swarmpy.worker.network.view import NetworkView
+from swarmpy.worker.network.view import NetworkView, TaskAddress
 from swarmpy.worker.network.wiring import (
     TaskNetworkConfig,
     no_macvlan_parent,
@@ -154,7 +154,7 @@ class NodeNetworks:
         )
         self._former_primaries = ConnectionSweeper(
             lambda: self.kernel_sync.view.former_primaries(),  # noqa: PLW0108  # the view is replaced
-            lambda addresses: self._task_connections().reset_clients(addresses),
+            self._reset_clients,
             clock,
             "former primary",
         )
@@ -254,6 +254,15 @@ class NodeNetworks:
         )
         address = str(self._config.data_address)
         return KernelConnections(namespaces, address, self._clock, forwards_ports=self.publishing is not None)
+
+    async def _reset_clients(self, addresses: Collection[TaskAddress]) -> int:
+        """Reset the clients of former primaries. A published port leads straight to a container on this node."""
+        connections = self._task_connections()
+        count = await connections.reset_clients(addresses)
+        if own := [address for address in addresses if address.port and address.task_id in self._records.rows]:
+            inner = await self._thread.submit(lambda machine: machine.kernel_ports.container_addresses(own))
+            count += await connections.reset_forwarded(inner)
+        return count
 
     def _opened(self) -> None:
         self.kernel_sync.resync()
