@@ -44,26 +44,32 @@ class RestoreTestSource(BackupSource):
         raise precondition(cause)
 
     async def _test(self, transfer: VolumeTransfer) -> None:
-        await self._stop_loaders(transfer)
-        for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-            if not backup.point.is_stream:
-                staging = await self._create_staging(transfer, volume, backup)
-                await self._calls.restore_files(transfer.node_id, self._repository(backup), backup.point, staging)
-        defect = ""
-        try:
-            if transfer.backups[0].point.is_stream:
-                await self._load_dump(transfer, transfer.volumes[0], transfer.backups[0])
-            else:
-                await self._open_files(transfer)
-        except SwarmError as error:
-            if not (defect := await self._find_defect(transfer, error)):
-                raise
+        # A defect must show twice, because a disk that was full for a moment leaves no trace.
+        defect = await self._try(transfer) and await self._try(transfer)
 
         def record(tx: Transaction) -> None:
             if (stored := tx.get(VOLUME_TRANSFERS, transfer.id)) is not None:
                 tx.update(VOLUME_TRANSFERS, replace(stored, defect=sanitize_text(defect)))
 
         await self._store.update(record)
+
+    async def _try(self, transfer: VolumeTransfer) -> str:
+        """Restore the backups and start the server. Return what is wrong with them; empty if nothing."""
+        await self._stop_loaders(transfer)
+        for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
+            if not backup.point.is_stream:
+                staging = await self._create_staging(transfer, volume, backup)
+                await self._calls.restore_files(transfer.node_id, self._repository(backup), backup.point, staging)
+        try:
+            if transfer.backups[0].point.is_stream:
+                await self._load_dump(transfer, transfer.volumes[0], transfer.backups[0])
+            else:
+                await self._open_files(transfer)
+        except SwarmError as error:
+            if defect := await self._find_defect(transfer, error):
+                return defect
+            raise
+        return ""
 
     async def _open_files(self, transfer: VolumeTransfer) -> None:
         """Start the server on the restored files, check that it uses them, and have it read every table."""

@@ -106,7 +106,11 @@ def reconciled(status: BackupStatus, replica: Replica | None, now: float) -> Res
     setup = sha256(repr(inputs).encode()).hexdigest()[:16]
     if status.test is None or status.latest is None:
         return RestoreTest(served=status.trial.served, setup=setup)
-    return status.test if status.test.setup == setup else replace(status.test, setup=setup, changed_at=now, retry_at=0)
+    test, updated_at = status.test, replica.service.update_status.completed_at
+    if test.setup != setup:
+        return replace(test, setup=setup, changed_at=now, retry_at=0.0)
+    # A new image counts from the end of its rollout, since the backup before that is the old image's.
+    return replace(test, changed_at=updated_at, retry_at=0.0) if test.tested_at < test.changed_at < updated_at else test
 
 
 def is_due(status: BackupStatus, size_bytes: int, now: float) -> bool:

@@ -134,6 +134,17 @@ async def test_a_full_disk_is_not_blamed_on_the_backup(world):
     assert (world.test.obstacle, world.test.error) == ("the disk is full", "")
 
 
+@scenario
+async def test_an_error_that_does_not_repeat_is_no_failure(world):
+    await world.prove()
+    before, world.target.refusals["check files"] = world.test.passed_at, DAMAGED
+    await world.run(work="trial")
+    await world.until(lambda: ("check disk", "") in world.target.calls)
+    world.target.refusals.clear()
+    await world.until(lambda: not world.status().is_test_requested)
+    assert world.test.passed_at > before and not world.test.error
+
+
 INTERRUPTIONS = {
     "update": lambda world: world.use_image(NEWER_POSTGRES),
     "restore": lambda world: world.restore(),
