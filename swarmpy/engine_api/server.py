@@ -31,7 +31,7 @@ _HEADERS: Final = {
     "Server": f"Docker/{ENGINE_VERSION} (linux)",
 }
 NOT_FOUND: Final = "page not found"
-_MAX_HEADER_BYTES: Final = 1024 * 1024
+MAX_HEADER_BYTES: Final = 1024 * 1024
 """The size limit for request headers, which is the same as Docker's.
 
 dockerode repeats whole container and service specs in the query string, and build credentials are long too.
@@ -73,8 +73,8 @@ def make_runner(app: web.Application, idle_s: float) -> web.AppRunner:
         access_log=None,
         shutdown_timeout=_SHUTDOWN_TIMEOUT_S,
         keepalive_timeout=idle_s,
-        max_line_size=_MAX_HEADER_BYTES,
-        max_field_size=_MAX_HEADER_BYTES,
+        max_line_size=MAX_HEADER_BYTES,
+        max_field_size=MAX_HEADER_BYTES,
     )
 
 

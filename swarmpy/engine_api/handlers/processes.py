@@ -16,7 +16,7 @@ from swarmpy.util.aio.processes import run_process
 
 _DEFAULT_PS_ARGS: Final = ("", "-ef")
 _PID: Final = "PID"
-_MAX_PS_ARGS: Final = 1000
+MAX_PS_ARGS: Final = 1000
 _PS_TIMEOUT_S: Final = 10.0
 
 
@@ -43,8 +43,8 @@ async def _ps(ps_args: str, pids: Iterable[str]) -> list[list[str]]:
     Raises:
         ApiError: 400, ps rejects the arguments; 501, the node has no ps.
     """
-    if len(ps_args) > _MAX_PS_ARGS or "\0" in ps_args:
-        raise ApiError(400, f"invalid ps_args: at most {_MAX_PS_ARGS} characters are allowed, and no NUL")
+    if len(ps_args) > MAX_PS_ARGS or "\0" in ps_args:
+        raise ApiError(400, f"invalid ps_args: at most {MAX_PS_ARGS} characters are allowed, and no NUL")
     try:
         arguments = shlex.split(ps_args)
     except ValueError as error:

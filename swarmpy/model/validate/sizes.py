@@ -18,7 +18,7 @@ MAX_ENTRIES: Final = 10_000
 MAX_BINDINGS: Final = 65_535
 """The limit on a standalone container's published ports; services have a lower one."""
 
-_MAX_ENTRIES_BY_FIELD: Final = {
+MAX_ENTRIES_BY_FIELD: Final = {
     "aliases": 1000,
     "configs": 1000,
     "constraints": 250,
@@ -29,7 +29,7 @@ _MAX_ENTRIES_BY_FIELD: Final = {
     "preferences": 32,
     "secrets": 1000,
 }
-_MAX_CHARACTERS_BY_FIELD: Final = {"constraints": 8192, "cron": 1000, "options": 65_536}
+MAX_CHARACTERS_BY_FIELD: Final = {"constraints": 8192, "cron": 1000, "options": 65_536}
 """Length limits for text that managers parse repeatedly. For a list or map, the limit applies to the total."""
 
 
@@ -55,14 +55,14 @@ def _count_characters(value: str | tuple[str, ...] | Mapping[str, str]) -> int:
 def _check_field_sizes(prefix: str, struct: msgspec.Struct) -> Iterator[Problem]:
     for field in struct.__struct_fields__:
         value = getattr(struct, field)
-        if field in _MAX_CHARACTERS_BY_FIELD:
-            length, limit = _count_characters(value), _MAX_CHARACTERS_BY_FIELD[field]
+        if field in MAX_CHARACTERS_BY_FIELD:
+            length, limit = _count_characters(value), MAX_CHARACTERS_BY_FIELD[field]
             if length > limit:
                 yield Problem(prefix + field, f"has {length} characters in total: the maximum is {limit}")
         if isinstance(value, msgspec.Struct):
             yield from _check_field_sizes(f"{prefix}{field}.", value)
         elif value and isinstance(value, tuple | Mapping):
-            limit = _MAX_ENTRIES_BY_FIELD.get(field, MAX_ENTRIES)
+            limit = MAX_ENTRIES_BY_FIELD.get(field, MAX_ENTRIES)
             if len(value) > limit:
                 yield Problem(prefix + field, f"has {len(value)} entries: the maximum is {limit}")
                 continue

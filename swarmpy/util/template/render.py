@@ -34,7 +34,7 @@ from swarmpy.util.template.values import (
     to_unix_time,
 )
 
-_CHARACTERS_PER_STEP: Final = 100
+CHARACTERS_PER_STEP: Final = 100
 """Number of characters of function arguments or output that count as one evaluation step."""
 _ENTRIES_PER_STEP: Final = 4
 
@@ -45,7 +45,7 @@ class TooManyStepsError(SwarmError):
     def __init__(self, limit: float) -> None:
         super().__init__(
             Code.INVALID_ARGUMENT,
-            f"the templates take more than {limit} steps or {limit * _CHARACTERS_PER_STEP} characters to "
+            f"the templates take more than {limit} steps or {limit * CHARACTERS_PER_STEP} characters to "
             "expand: make them smaller",
         )
 
@@ -63,7 +63,7 @@ class TemplateStepBudget:
 
     def spend_on_text(self, text: str) -> str:
         """Charge the budget for the length of `text`, and return it."""
-        self.spend(len(text) // _CHARACTERS_PER_STEP)
+        self.spend(len(text) // CHARACTERS_PER_STEP)
         return text
 
     def spend_on_value(self, value: Value) -> None:
@@ -84,7 +84,7 @@ class VariableScope(dict[str, Value]):
 
     def __init__(self, found: Mapping[str, Value], steps: TemplateStepBudget) -> None:
         super().__init__(found)
-        steps.spend(len(found) // _CHARACTERS_PER_STEP)
+        steps.spend(len(found) // CHARACTERS_PER_STEP)
         self.steps = steps
 
 

@@ -17,7 +17,7 @@ Function = Callable[..., Value]
 _VERB: Final = re.compile(r"%(%|[-+ 0#]*+\d*(?:\.\d+)?)([a-zA-Z])?")
 _NUMBER: Final = re.compile(r"\d+")
 
-_MAX_WIDTH: Final = 10_000
+MAX_WIDTH: Final = 10_000
 """Maximum padding width for `printf` and `pad`, so that a template cannot tie up the manager that renders it."""
 
 MAX_RESULT_CHARACTERS: Final = 16 * 1024 * 1024
@@ -105,8 +105,8 @@ def as_json(value: Value) -> str:
 
 def _printf(pattern: str, *values: Value) -> str:
     """Implement Go's `printf`, including `%v` for any value and `%q` for a quoted string."""
-    if sum(int(number) for verb in _VERB.finditer(pattern) for number in _NUMBER.findall(verb[1])) > _MAX_WIDTH:
-        raise ValueError(f"its widths add up to more than {_MAX_WIDTH}")
+    if sum(int(number) for verb in _VERB.finditer(pattern) for number in _NUMBER.findall(verb[1])) > MAX_WIDTH:
+        raise ValueError(f"its widths add up to more than {MAX_WIDTH}")
     rest = list(reversed(values))
 
     def format_verb(match: re.Match[str]) -> str:
@@ -166,8 +166,8 @@ def join(values: Iterable[Value], separator: str) -> str:
 
 
 def _pad(text: str, before: int, after: int) -> str:
-    if max(before, after) > _MAX_WIDTH:
-        raise ValueError(f"the padding is wider than {_MAX_WIDTH}")
+    if max(before, after) > MAX_WIDTH:
+        raise ValueError(f"the padding is wider than {MAX_WIDTH}")
     return " " * before + text + " " * after
 
 

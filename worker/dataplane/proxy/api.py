@@ -15,7 +15,7 @@ SPARE_DESCRIPTORS: Final = 64
 """File descriptors reserved for listeners, logs, control sockets and the event loop."""
 
 
-_MAX_FLOWS: Final = 16384
+MAX_FLOWS: Final = 16384
 
 
 class ListenKey(NamedTuple):
@@ -90,7 +90,7 @@ class BalancerLimits:
     announce_timeout_s: float = 2.0
     finish_timeout_s: float = 4.0
     drain_s: float = 2.0
-    max_flows: int = field(default_factory=lambda: min(_MAX_FLOWS, descriptor_budget() // 4))
+    max_flows: int = field(default_factory=lambda: min(MAX_FLOWS, descriptor_budget() // 4))
     flow_idle_s: float = 60.0
     reclaim_flow_s: float = 1.0
     answer_s: float = 1.0
