@@ -104,7 +104,8 @@ class StackImages:
         services = {service.short: service for service in desired.services}
         deployed = await self._deployed(client, desired)
         inputs = await self._read_inputs(client, desired)
-        images, provided = [], dict[str, StackService]()
+        images: list[StackImage] = []
+        provided: dict[str, StackService] = {}
         for image in desired.images:
             if last := await self._built_before(client, image, inputs[image.name], deployed):
                 self.listener.event(f"Image {image.name} is kept, as its build files are unchanged; --pull rebuilds it")
