@@ -78,7 +78,7 @@ def running(command: list[str], env: dict[str, str], stop: signal.Signals) -> It
 
 
 @contextmanager
-def postgres(password: str, *, listen: str = "127.0.0.1", programs: str = "") -> Iterator[Server]:
+def postgres(password: str, *options: str, listen: str = "127.0.0.1", programs: str = "") -> Iterator[Server]:
     """Start a server that wants a password on its socket too, and whose port is set only on its command line."""
     with home() as path:
         (path / "password").write_text(f"{password}\n")
@@ -88,8 +88,8 @@ def postgres(password: str, *, listen: str = "127.0.0.1", programs: str = "") ->
         output(subprocess.run(init, env=env, cwd="/", capture_output=True, check=False, **AS_USER))
         port = str(free_port())
         client = ["psql", "-qAtw", "-vON_ERROR_STOP=1", f"-h{path}", f"-p{port}", "-Uadmin", "-dpostgres"]
-        server = Server("postgres", env, client, {"PGPASSWORD": password})
-        with running(["postgres", "-F", "-p", port, "-k", str(path), "-h", listen], env, signal.SIGQUIT):
+        server = Server("postgres", env, client, {"PGPASSWORD": password, "PGOPTIONS": "-c synchronous_commit=local"})
+        with running(["postgres", "-F", "-p", port, "-k", str(path), "-h", listen, *options], env, signal.SIGQUIT):
             blocking_until(lambda: server.call(client, **server.login).returncode == 0)
             server.sql("CREATE DATABASE shop; CREATE DATABASE template_gis IS_TEMPLATE true;")
             server.sql((FILES / "postgres-init.sql").read_text(), "-d", "shop")
@@ -161,6 +161,31 @@ def test_postgresql(start: Start):
     assert not differences(contents(target, POSTGRES_PASSWORD=PASSWORD), contents(source))
 
 
+def test_postgresql_loads_what_psql_alone_cannot(start: Start):
+    source, target = start(postgres, "secret"), start(postgres, "secret", "--synchronous-standby-names=absent")
+    row = "SELECT pg_catalog.set_config('search_path', '', false);"
+    source.sql(
+        f"""CREATE EXTENSION earthdistance CASCADE;
+        CREATE MATERIALIZED VIEW places AS SELECT ll_to_earth(1, 2);
+        CREATE TABLE lines AS SELECT $${row}$$ AS line;
+        ALTER DATABASE shop SET default_transaction_read_only = on""",
+        "-dshop",
+    )
+    dump = output(source.script("dump"))
+    # This session stays connected, as an extension's background worker does.
+    session = [*target.client, "-cSELECT 'connected'", "-cSELECT pg_sleep(120)"]
+    with subprocess.Popen(session, env=target.env | target.login, stdout=subprocess.PIPE) as worker:
+        try:
+            assert worker.stdout.readline() == b"connected\n"
+            output(target.script("load", dump))
+        finally:
+            worker.kill()
+    assert target.sql("SELECT line FROM lines, places", "-dshop") == row
+
+    source.sql("ALTER DATABASE shop ALLOW_CONNECTIONS false")
+    assert "would leave out database shop" in error(source.script("dump"))
+
+
 def test_mariadb(start: Start):
     source, target = start(mariadb, PASSWORD), start(mariadb, "other")
     source.sql((FILES / "mariadb-data.sql").read_text())
@@ -181,15 +206,34 @@ def test_mariadb(start: Start):
     assert not differences(contents(target, MYSQL_ROOT_PASSWORD=PASSWORD), contents(source))
 
 
+def test_mariadb_loads_sequences_and_wide_tables_and_skips_a_broken_view(start: Start):
+    server = start(mariadb, "secret")
+    columns = ", ".join(f"c{number} varchar(60)" for number in range(200))
+    server.sql(
+        f"""CREATE SEQUENCE numbers; CREATE TABLE bills (id int DEFAULT NEXTVAL(numbers)); INSERT bills VALUES ();
+        SET innodb_strict_mode = OFF; CREATE TABLE wide ({columns}) CHARSET latin1;
+        CREATE VIEW intact AS SELECT * FROM bills;
+        CREATE VIEW broken AS SELECT * FROM dropped_later; DROP TABLE dropped_later""",
+        "shop",
+    )
+    output(server.script("read_all"))
+    dump = output(server.script("dump"))
+    output(server.script("load", dump))
+    assert server.sql("SELECT id FROM shop.intact") == "1"
+    assert "init script" not in error(server.script("load", dump.replace(b"INTO `orders`", b"INTO `missing`")))
+
+
 def test_a_random_root_password_needs_a_user_who_sees_every_database(start: Start):
     server = start(mariadb, "unknown")
     server.sql("GRANT ALL ON shop.* TO app; DELETE FROM mysql.global_priv WHERE User = ''; FLUSH PRIVILEGES")
     server.env |= {"MYSQL_ROOT_PASSWORD": "", "MYSQL_RANDOM_ROOT_PASSWORD": "1"}
     server.env |= {"MYSQL_USER": "app", "MYSQL_PASSWORD": "initial"}
-    dump = output(server.script("dump"))
+    server.sql("CREATE VIEW items AS SELECT item FROM orders", "shop")  # its definer is root
+    server.sql("CREATE TABLE files (x longblob) SELECT REPEAT(0x00ff275c0a0d1a804142, 900000) AS x", "shop")
+    checksum, dump = server.sql("SELECT MD5(x) FROM shop.files"), output(server.script("dump"))
     server.sql("DELETE FROM shop.orders")
     output(server.script("load", dump))
-    assert server.sql("SELECT item FROM shop.orders") == "from the init script"
+    assert server.sql("SELECT item, MD5(x) FROM shop.items, shop.files") == f"from the init script\t{checksum}"
 
     server.sql("CREATE DATABASE hidden")
     assert "cannot read every database: use the backup mode pause" in error(server.script("dump"))

@@ -3,8 +3,9 @@
 # MariaDB 11 has none of MySQL's program names.
 if command -v mariadbd >/dev/null; then
     server=mariadbd client=mariadb admin=mariadb-admin dumper=mariadb-dump
+    quiet=--loose-skip-print-query-on-error # the rows of a failed statement do not belong in an alert
 else
-    server=mysqld client=mysql admin=mysqladmin dumper=mysqldump
+    server=mysqld client=mysql admin=mysqladmin dumper=mysqldump quiet=
 fi
 programs="$server $client $admin $dumper"
 trailer="-- Dump completed"
@@ -18,7 +19,7 @@ is_ready() {
     $admin --host=127.0.0.1 --protocol=tcp ping || { log_in && [ "$(query "SELECT @@skip_networking")" = 0 ]; }
 }
 
-sql() { $client $connection --user="$user" --binary-mode --batch --raw --skip-column-names; }
+sql() { $client $connection $quiet --user="$user" --binary-mode --batch --raw --skip-column-names; }
 
 query() { say "$1" | sql; }
 
@@ -55,8 +56,21 @@ names() {
         WHERE grantee NOT REGEXP '^.(root|healthcheck|mysql|mysql[.].*|mariadb[.]sys).@' ORDER BY 1"
 }
 
+# A view whose table or column was dropped has no data and cannot be created again, but it would fail the whole dump.
+broken_views() {
+    query "SELECT CONCAT(table_schema, '.', table_name) FROM information_schema.views
+        WHERE table_schema <> 'sys' AND CONCAT(table_schema, table_name) NOT REGEXP '[\`[:cntrl:]]'" |
+        while IFS= read -r view; do
+            ! query "SHOW FIELDS FROM \`${view%%.*}\`.\`${view#*.}\`" 2>&1 | grep -q "^ERROR 1356 " || say "$view"
+        done
+}
+
 dump() {
-    set -- --single-transaction --routines --events --hex-blob --comments
+    # MariaDB cannot load a locked table that takes its default values from a sequence.
+    set -- --single-transaction --routines --events --comments --skip-add-locks
+    while IFS= read -r view; do [ -z "$view" ] || set -- "$@" --ignore-table="$view"; done <<END
+$(broken_views)
+END
     # MySQL's GTIDs cannot be loaded into a server that has any. MariaDB leaves out old row versions by default.
     for option in --set-gtid-purged=OFF --dump-history; do
         ! $dumper --help | grep -q -e "${option%=*}" || set -- "$@" "$option"
@@ -64,6 +78,7 @@ dump() {
     if [ "$user" = root ]; then
         # The server writes these statistics by itself during a load, and the dump's rows would collide with them.
         set -- "$@" --all-databases --ignore-table=mysql.innodb_table_stats --ignore-table=mysql.innodb_index_stats
+        set -- "$@" --hex-blob # it doubles a row's size, and only root can raise the limit for the load
     else
         # --all-databases would add statements that only root may run.
         databases=$(query "SELECT schema_name FROM $own_databases") || return
@@ -88,12 +103,14 @@ prepare() {
 # account is kept. A copy keeps the passwords of all of the server's accounts, and locks the other accounts.
 statements() {
     if [ "$user" != root ]; then
-        copy_dump
+        # Only root may name another definer, and an init script's views and triggers are root's.
+        LC_ALL=C sed -E '/^(\/\*!5|CREATE DEFINER=)/s/DEFINER=`[^`]*`@`[^`]*`//' | copy_dump
         return
     fi
     kept="User = 'healthcheck'"
     [ "$1" = restore ] || kept=TRUE
-    say "SET NAMES utf8mb4;"
+    # Strict mode refuses a wide table that was made without it, or by an older version.
+    say "SET NAMES utf8mb4;" "SET innodb_strict_mode = OFF;"
     if [ $server = mariadbd ]; then
         say "CREATE TEMPORARY TABLE mysql.kept SELECT * FROM mysql.global_priv WHERE $kept;"
         copy_dump || return

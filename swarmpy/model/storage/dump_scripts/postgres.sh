@@ -28,8 +28,11 @@ log_in() {
     export PGUSER="${PGUSER:-postgres}" PGPASSWORD
     problem="cannot log in with POSTGRES_USER and POSTGRES_PASSWORD"
     libraries=$(say "SHOW shared_preload_libraries" | sql template1) || return
+    closed=$(say "SELECT datname FROM pg_database WHERE NOT (datallowconn OR datistemplate)" | sql template1) || return
     problem="the built-in dump cannot restore TimescaleDB or Citus"
     case $libraries in *timescaledb* | *citus*) return 1 ;; esac
+    problem="the dump would leave out database $closed, which has ALLOW_CONNECTIONS false"
+    [ -z "$closed" ]
 }
 
 names() {
@@ -41,15 +44,27 @@ END
 
 dump() { pg_dumpall --no-password --clean --if-exists; }
 
-# A template, such as the one that the PostGIS image creates, cannot be dropped until it is an ordinary database.
 prepare() {
-    sql <<'END'
-SELECT format('ALTER DATABASE %I IS_TEMPLATE false', datname), format('DROP DATABASE %I', datname)
+    # This server has no standby to wait for, and must also fill the databases that are read-only by default.
+    export PGOPTIONS="-c synchronous_commit=local -c default_transaction_read_only=off"
+    # An extension's background worker, such as pg_cron's, stays connected to its database.
+    force=$(say "SELECT 'WITH (FORCE)' WHERE current_setting('server_version_num')::int >= 130000" | sql) || return
+    # A template, such as the one that the PostGIS image creates, cannot be dropped until it is an ordinary database.
+    sql <<END
+SELECT format('ALTER DATABASE %I IS_TEMPLATE false', datname), format('DROP DATABASE %I $force', datname)
 FROM pg_database WHERE datname NOT IN ('postgres', 'template0', 'template1') \gexec
 END
 }
 
-# Only the roles need changes, and they come before the first \connect. The image has created some of them already.
+# The dump empties the search path. That breaks the indexes and materialized views whose functions rely on the default
+# path, as those of the extension earthdistance do. The first expression leaves the tables' rows alone.
+adapt_databases() {
+    LC_ALL=C sed -e '/^COPY .* FROM stdin;$/,/^\\\.$/b' \
+        -e "s/^\(SELECT pg_catalog.set_config('search_path', '\)', false);\$/\1public', false);/" \
+        -e "s/^DROP DATABASE postgres;\$/DROP DATABASE postgres $force;/"
+}
+
+# The roles come before the first \connect. The image has created some of them already.
 # Their passwords are set last, because each \connect logs in again. A copy does not set them at all.
 statements() {
     passwords=
@@ -67,6 +82,6 @@ statements() {
         say "$line"
         case $line in '\connect '*) break ;; esac
     done
-    copy_dump || return
+    adapt_databases | copy_dump || return
     [ "$1" = copy ] || say "$passwords"
 }
