@@ -38,8 +38,11 @@ class RestoreTestSource(BackupSource):
         await race(self._give_way(transfer), self._test(transfer))
 
     async def _give_way(self, transfer: VolumeTransfer) -> None:
-        service_id = transfer.backups[0].service_id
+        service_id, limit_s = transfer.backups[0].service_id, restore_tests.time_limit_s(transfer.backups)
+        deadline_s = self._clock.monotonic() + limit_s
         while not (cause := restore_tests.precedence(self._store.view(), service_id, transfer.node_id)):
+            if self._clock.monotonic() >= deadline_s:
+                raise precondition(f"it had not ended after {format_duration(limit_s)}, so a restore may hang too")
             await self._clock.sleep(POLL_INTERVAL_S)
         raise precondition(cause)
 

@@ -45,6 +45,8 @@ MAX_WEEKLY_BYTES: Final = 10 * 1024**3
 """Larger backups are tested only the first time, after a change and on request."""
 AFTER_FAILURE_S: Final = 3600.0
 """How long after a failure a newer backup is tested."""
+MIN_TIME_LIMIT_S: Final = 3600.0
+_MIN_BYTES_PER_S: Final = 256 * 1024
 FIRST_RETRY_S: Final = 300.0
 CLEANUP_RETRY_S: Final = 10.0
 SPARE_MEMORY_BYTES: Final = 192 * 1024**2
@@ -170,6 +172,11 @@ def precedence(view: StoreView, service_id: str, node_id: str) -> str:
     if any(not (transfer.is_test or transfer.has_ended) for transfer in view.all(VOLUME_TRANSFERS)):
         return "a volume is being moved, imported or restored"
     return ""
+
+
+def time_limit_s(backups: Sequence[RestoredBackup]) -> float:
+    """Return how long a test may take. A test that hangs keeps all others from running, and backups from expiring."""
+    return MIN_TIME_LIMIT_S + sum(backup.point.size_bytes for backup in backups) // _MIN_BYTES_PER_S
 
 
 def shortage(backups: Sequence[RestoredBackup], node: NodeStats, server_bytes: float) -> str:

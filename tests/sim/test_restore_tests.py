@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 from msgspec.structs import replace
 
@@ -171,6 +173,18 @@ async def test_a_backup_does_not_wait_for_a_test_and_deletes_nothing_meanwhile(w
     transfer_id = world.test.transfer_id
     await world.run()
     assert world.test.transfer_id == transfer_id and world.target.keep_s[DATA] == 0
+
+
+@scenario
+async def test_a_test_that_hangs_is_stopped(world, monkeypatch):
+    await world.prove(DUMP)
+    monkeypatch.setattr(restore_tests, "MIN_TIME_LIMIT_S", 60.0)
+    monkeypatch.setattr(world.target, "load_dump", lambda *_: asyncio.Event().wait())
+    await world.run(work="trial")
+    await world.until(world.copy_of_the_server)
+    await world.cluster.wait(90)
+    assert not world.leftovers()
+    assert "had not ended" in world.test.obstacle and not world.test.error
 
 
 @scenario
