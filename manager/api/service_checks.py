@@ -10,6 +10,7 @@ from swarmpy.errors import Code, Problem, SwarmError, invalid
 from swarmpy.manager.access.visibility import may_see
 from swarmpy.manager.api.resolve import find_referenced
 from swarmpy.manager.api.routes import route_warnings
+from swarmpy.manager.policy import drill
 from swarmpy.manager.policy.network_requirements import required_capabilities_by_network
 from swarmpy.manager.store.tables import NETWORKS, NODES, SERVICES
 from swarmpy.manager.store.view import StoreView, get_cluster, require_feature_level
@@ -29,12 +30,14 @@ def resolve_networks(view: StoreView, spec: ServiceSpec) -> ServiceSpec:
     """Return the spec with ids in place of the names of networks.
 
     Raises:
-        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name.
+        SwarmError: NOT_FOUND or INVALID_ARGUMENT for a name; FAILED_PRECONDITION for an isolated stack's network.
     """
     if not spec.task.networks:
         return spec
     resolved = resolve_attachments(view, spec.task.networks)
-    return msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=resolved))
+    spec = msgspec.structs.replace(spec, task=msgspec.structs.replace(spec.task, networks=resolved))
+    drill.check_networks(view, spec)
+    return spec
 
 
 def resolve_attachments(view: StoreView, networks: tuple[NetworkAttachment, ...]) -> tuple[NetworkAttachment, ...]:

@@ -11,6 +11,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from swarmpy.errors import precondition
 from swarmpy.manager.store.tables import CLUSTERS, NETWORKS, SERVICES
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView, find_cluster, get_cluster
@@ -18,7 +19,7 @@ from swarmpy.model.cluster.cluster import Cluster
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.networking.network import HOST
 from swarmpy.model.placement.required_capabilities import needed_permissions
-from swarmpy.model.spec.service_spec import STACK_LABEL, TaskSpec, cluster_network_ids
+from swarmpy.model.spec.service_spec import STACK_LABEL, ServiceSpec, TaskSpec, cluster_network_ids
 from swarmpy.model.states import Runtime
 from swarmpy.model.storage.mount_records import MountRecord, Origin, mounts_of
 from swarmpy.model.workload.service import ServiceVersion
@@ -64,6 +65,17 @@ def isolation_gap(view: StoreView, stack: str, spec: TaskSpec) -> str:
         if is_joined or network.spec.labels.get(STACK_LABEL) != stack:
             return f"a task on the shared network {network.name}"
     return _way_out(view, spec)
+
+
+def check_networks(view: StoreView, spec: ServiceSpec) -> None:
+    """Raise if a service would join another stack's isolated network, since that stack's tasks are already running."""
+    for network in filter(None, (view.get(NETWORKS, key) for key in cluster_network_ids(spec.task.networks))):
+        stack = network.spec.labels.get(STACK_LABEL)
+        if stack in isolated_stacks(view) and stack != spec.labels.get(STACK_LABEL):
+            raise precondition(
+                f"network {network.name} belongs to the isolated stack {stack}, which could reach the outside through "
+                f"{spec.name}: leave the network out, or run `swarmpy stack end-isolation {stack}`"
+            )
 
 
 def waiting_message(view: StoreView, task: Task, version: ServiceVersion) -> str:

@@ -241,6 +241,20 @@ async def test_a_network_that_another_stack_can_use_is_a_way_out(world, owner, i
 
 
 @scenario
+async def test_no_other_service_may_join_the_network_of_an_isolated_stack(world):
+    app, client = await two_stacks(world, db()), connect(world.cluster)
+    await app.copy()
+    await world.cluster.during(client.networks.create(NetworkSpec(name="mail", labels={STACK_LABEL: APP})))
+    own = with_task(service("relay", 1), networks=(NetworkAttachment(target="mail"),)).spec
+    outsider = replace(own, name="relay", labels={})
+    with pytest.raises(SwarmError, match=r"network mail belongs to the isolated stack app.*end-isolation app"):
+        await world.cluster.during(client.services.create(outsider))
+    await world.cluster.during(client.services.create(replace(own, labels={STACK_LABEL: APP})))
+    await client.cluster.end_isolation(APP)
+    await world.cluster.during(client.services.create(outsider))
+
+
+@scenario
 async def test_swapped_stacks_are_refused(world):
     world.target.sizes |= {"prod_data": 10**9, DATA: 10**6}
     app = await two_stacks(world, db())
