@@ -54,7 +54,9 @@ class _Script(NamedTuple):
 
 _SCRIPTS: Final = (
     _Script("postgres.sh", ("postgres",), "/var/lib/postgresql/", re.compile(r"(PGDATA|POSTGRES_PASSWORD(_FILE)?)=")),
-    _Script("mysql.sh", ("mysqld", "mariadbd"), "/var/lib/mysql/", re.compile(r"(MYSQL|MARIADB)_\w*ROOT_PASSWORD")),
+    _Script(
+        "mysql.sh", ("mysqld", "mariadbd"), "/var/lib/mysql/", re.compile(r"(MYSQL|MARIADB)_[A-Z_]{0,20}ROOT_PASSWORD")
+    ),
 )
 
 

@@ -31,7 +31,7 @@ def test_every_type_in_the_manual_is_exported() -> None:
     shown = {name for text in without_values for name in re.findall(r"\b[A-Z]\w*[a-z]\w*", text)}
     standard = {name for module in (builtins, collections.abc, contextlib, pathlib) for name in dir(module)}
     assert {"Service", "Mount", "DeployOptions"} <= shown
-    assert shown - {*client.__all__, *deploy.__all__} - standard == {"Any", "Self", "Enum", "Printer"}
+    assert shown - {*client.__all__, *deploy.__all__} - standard == {"Any", "Literal", "Self", "Enum", "Printer"}
 
 
 def test_importing_the_package_loads_none_of_its_types() -> None:
