@@ -1,4 +1,4 @@
-"""Which images `--build` leaves alone: those of members, while their build files are unchanged.
+"""Which images `--build` leaves alone: those of services with a primary check, while their build files are unchanged.
 
 Without a build cache, a step such as `apt-get install` produces other files each time, so every deploy from a fresh CI
 runner would replace all members of a cluster. Their service therefore has a label with a digest of what its image was
@@ -18,7 +18,7 @@ from swarmpy.compose.files.paths import is_remote_context
 from swarmpy.compose.order import StackService
 from swarmpy.deploy.packing.platforms import needed_platforms
 from swarmpy.model.cluster.node import Node
-from swarmpy.model.workload.members import has_members
+from swarmpy.model.workload.primary import has_primary_check
 
 BUILD_LABEL: Final = "swarmpy.image.build"
 _MAX_CONTEXT_BYTES: Final = 100 << 20
@@ -36,9 +36,10 @@ def inputs_digest(
         services: all services of the stack, by short name.
     """
     build, users = image.build, [services[short] for short in image.services]
-    if not any(has_members(service.spec) for service in users):
+    if not all(has_primary_check(service.spec) for service in users):
         return ""
-    if is_remote_context(build.context) or build.additional_contexts or _is_chained(image, images):
+    has_other_inputs = build.additional_contexts or build.no_cache_filter or build.secrets or build.ssh
+    if has_other_inputs or is_remote_context(build.context) or _is_chained(image, images):
         return ""
     platforms = build.platforms or {platform for user in users for platform in needed_platforms(user.spec, nodes)}
     settings = (sorted(build.args.items()), sorted(build.labels.items()), build.target, sorted(map(str, platforms)))

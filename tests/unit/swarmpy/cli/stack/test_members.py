@@ -38,8 +38,10 @@ def builds(project, monkeypatch):
         await project.deploy(f"{flags} shop")
         return sorted(names)
 
-    def write(build="db"):
-        project.write(f"services:\n  db: {{build: {build}, {MEMBERS}}}\n  web: {{build: web}}")
+    def write(build="db", extension="{primary: {test: 'true'}}", web="web"):
+        project.write(
+            f"services:\n  db: {{build: {build}, {MEMBERS}, x-swarmpy: {extension}}}\n  web: {{build: {web}}}"
+        )
 
     monkeypatch.setattr(StackBuild, "run", run)
     monkeypatch.setattr(SwarmImages, "available", available)
@@ -85,10 +87,20 @@ async def test_any_other_change_builds_the_image_of_members_once(project, builds
     await expect_one_build()
 
 
-async def test_members_whose_image_has_inputs_elsewhere_are_always_built(builds):
-    builds.write("{context: db, additional_contexts: {base: 'service:web'}}")
+@pytest.mark.parametrize(
+    "key", ["additional_contexts: {base: 'service:web'}", "no_cache_filter: [a]", "ssh: [default]"]
+)
+async def test_members_whose_image_has_inputs_elsewhere_are_always_built(builds, key):
+    builds.write(f"{{context: db, {key}}}")
     await builds.deploy()
     assert await builds.deploy() == ["db", "web"]
+
+
+@pytest.mark.parametrize("change", [{"extension": "{}"}, {"web": "db"}], ids=["own", "shared"])
+async def test_the_image_of_a_service_without_a_primary_check_is_always_built(builds, change):
+    builds.write(**change)
+    first = await builds.deploy()
+    assert await builds.deploy() == first != []
 
 
 async def set_nodes(project, **states):
