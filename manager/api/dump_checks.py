@@ -1,8 +1,8 @@
-"""Checks that a database dump contains all writes before it is loaded into a new major version. Pure."""
+"""Checks that a database dump contains all writes before it is loaded into a new major version, or moved. Pure."""
 
 from __future__ import annotations
 
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import Final
 
 from swarmpy.errors import precondition
@@ -16,6 +16,7 @@ from swarmpy.manager.volumes.transfers.claims import affected_claims
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.storage.backup import RestoredBackup
+from swarmpy.model.storage.backup_scope import moves_as_dump
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.update_defaults import has_new_image_for_data
@@ -27,7 +28,7 @@ def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
     """Raise if a restore would load an incomplete database dump into a new image that has never run successfully.
 
     Such a restore is really a database upgrade. The old data files are still intact, so the user can go back to the
-    earlier image and make a complete dump.
+    earlier image and make a complete dump. The same holds for a move between a single server and a cluster.
     """
     if is_lost(view.get(NODES, transfer.old_node_id)):
         return
@@ -35,7 +36,21 @@ def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
         return
     for backup in transfer.backups:
         if (service := view.get(SERVICES, backup.service_id)) is not None and service.stack:
+            _check_move(view, service, backup)
             _check(view, service, backup)
+
+
+def _check_move(view: StoreView, service: Service, backup: RestoredBackup) -> None:
+    """A move's update succeeds with an empty database, so this check must outlast it."""
+    moves = (new for new, old in pairwise(kept_versions(view, service)) if moves_as_dump(old.spec, new.spec))
+    runs = (deploy.run for deploy in stack_deploys(view, service.stack) if deploy.run)
+    is_before_move = any(backup.point.created_at < move.created_at for move in moves)
+    if is_before_move and not any(backup.point.id in run.complete_dumps for run in runs):
+        raise precondition(
+            f"backup {backup.point.short_id} may lack the last writes from before {service.name} got other volumes. To "
+            f"keep all data, stop its clients, deploy only {service.name} with its earlier volumes and then with the "
+            f"new ones, and repeat this command. To load that backup anyway, add --backup {backup.point.short_id}"
+        )
 
 
 def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:

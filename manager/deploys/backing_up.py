@@ -42,6 +42,7 @@ from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.spec.backup_policy import BackupMode
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.backup import BackupWork, RestoredBackup
+from swarmpy.model.storage.backup_scope import moves_as_dump
 from swarmpy.model.storage.changes.protection import keep_backups
 from swarmpy.model.storage.engines import find_engine
 from swarmpy.model.storage.restore_point import BackupRequest, RestorePoint, SavedService
@@ -81,10 +82,10 @@ def _preceding_point(state: DeployState) -> RestorePoint | None:
 
 
 def _gets_new_image(state: DeployState, name: str) -> bool:
-    """Return whether a new image will run on a service's data, including data taken over from a pruned service."""
+    """Return whether a service's data gets a new image or moves as a dump, including data from a pruned service."""
     spec = state.desired(name).spec
     if (service := state.service(name)) is not None:
-        return has_new_image_for_data(service.spec, spec)
+        return has_new_image_for_data(service.spec, spec) or moves_as_dump(service.spec, spec)
     pruned = filter(None, map(state.service, state.run.pruned))
     return any(takes_data(spec, old.spec) and has_new_image_for_data(old.spec, spec) for old in pruned)
 

@@ -11,16 +11,17 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups.lost_data import find_lost_data
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
-from swarmpy.model.spec.service_spec import STACK_LABEL, Healthcheck, ServiceMode
+from swarmpy.model.spec.service_spec import STACK_LABEL, Healthcheck, NetworkAttachment, ServiceMode
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
 from swarmpy.model.workload.update_defaults import safe_update_policy
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB, image
+from tests.sim.production.stack_releases import service
 from tests.sim.production.terminal import run_command
 from tests.sim.test_backups import DUMP, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
-from tests.sim.test_updates import SUCCEEDED, deployed, ready_made, wiki, with_container
+from tests.sim.test_updates import SUCCEEDED, deployed, planned_dump, ready_made, wiki, with_container
 
 PRIMARY_CHECK = Healthcheck(test=("CMD", "primary"))
 
@@ -230,13 +231,62 @@ async def test_a_single_database_moves_into_a_cluster_and_out_again(world):
     await world.run()
     await world.reshape(DATABASE, "shop_db-{{.Task.Slot}}", 3)
     assert safe_update_policy(single, world.cluster.service(DATABASE).spec, has_clients=False).parallelism == 0
-    await world.restore(DATA)
+    await world.restore(DATA, backup=world.target.points[DATA][-1].id)  # no deploy has made this dump
     await world.restored(DATABASE, backups=DATA)
 
     await world.run()
     await world.reshape(DATABASE, "shop_single", 1)
-    await world.restore(DATABASE)
+    await world.restore(DATABASE, backup=world.target.points[DATABASE][-1].id)
     await world.restored(DATABASE, backups=DATABASE)
+
+
+@pytest.mark.parametrize("skip_backup", [False, True])
+@scenario
+async def test_a_move_restores_only_the_dump_of_its_own_deploy(world, skip_backup):
+    world.cluster.start_client(world.check_primaries())
+    app = await deployed(world, service("db", 1, volume="data", backup=DUMP))
+    await world.run("app_db")
+    (old,) = world.target.points["app_data"]
+    members = service("db", 2, volume="db-{{.Task.Slot}}", backup=DUMP, mode=ServiceMode(replicas=3))
+    await app.start(with_container(members, primary=PRIMARY_CHECK), skip_backup=skip_backup)
+    assert (await app.finish()).result is SUCCEEDED
+    if skip_backup:
+        with pytest.raises(SwarmError, match=f"may lack the last writes.*--backup {old.short_id}"):
+            await planned_dump(world)
+    else:
+        assert await planned_dump(world) == world.target.points["app_data"][1]
+    assert await planned_dump(world, backup=old.id) == old
+
+    await world.cluster.wait(30)
+    await world.run("app_db")
+    assert (await app.deploy(service("db", 3, volume="db", backup=DUMP))).result is SUCCEEDED
+    await world.restore("app_db")
+    assert world.cluster.transfers()[0].backups[0].point == world.target.points["app_db"][1]
+
+
+@scenario
+async def test_a_move_back_to_an_earlier_volume_needs_stopped_clients(world):
+    await world.make_cluster()
+    for name in (WEB, DATABASE):
+        await world.change(
+            name, task=replace(world.cluster.service(name).spec.task, networks=(NetworkAttachment(target="host"),))
+        )
+    await world.cluster.wait(60)
+    await world.change(backup=DUMP)
+    await world.change(WEB, mode=ServiceMode(replicas=0))
+    await world.run()
+    await world.cluster.wait(30)
+    await world.reshape(DATABASE, "shop_db-{{.Task.Slot}}", 3)
+    await world.change(WEB, mode=ServiceMode(replicas=1))
+    await world.cluster.wait(30)
+    with pytest.raises(SwarmError, match=r"would start with outdated data.*stop its clients"):
+        await world.reshape(DATABASE, DATA, 1)
+    await world.change(WEB, mode=ServiceMode(replicas=0))
+    await world.cluster.wait(30)
+    assert not world.target.points[DATABASE], "a cluster that has never worked has no dump"
+    await world.reshape(DATABASE, DATA, 1)
+    assert [member.volumes[0] for member in world.members(DATABASE)] == [DATA]
+    world.allow_stopping_all_members()
 
 
 @scenario

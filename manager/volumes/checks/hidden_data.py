@@ -53,12 +53,12 @@ def _replaced_data(
 ) -> Iterator[Problem]:
     before = service.effective_spec
     for old, new in replaced_mounts(before, spec, service.id):
-        if _is_undo(view, service, new):
-            continue
         is_move = moves_as_dump(before, spec) and any(record.mount == old for record in dumped_mounts(before))
-        if is_move and _is_ready_to_move(view, service):
+        if _is_ready_to_move(view, service, new) if is_move else _is_undo(view, service, new):
             continue
         what = _describe_if_empty(view, spec, before, old, new.mount, empty_directories)
+        if is_move and not what:  # the volume is left from an earlier move
+            what = "outdated data"
         if what and (location := _data_location(view, service, old)):
             consent = f"run `swarmpy service rm {spec.name}` first"
             if is_move:
@@ -74,11 +74,14 @@ def _replaced_data(
             )
 
 
-def _is_ready_to_move(view: StoreView, service: Service) -> bool:
-    """Return whether a database has a dump to restore, and no client that would find it empty meanwhile."""
+def _is_ready_to_move(view: StoreView, service: Service, new: Storage) -> bool:
+    """Return whether a database has a dump to restore, and no client that would find it empty or outdated meanwhile.
+
+    Undoing a move needs no dump, since the new database may never have worked.
+    """
     statuses = (view.get(BACKUPS, data.name) for data in written_data(view, service))
     has_dump = any(status and status.latest and status.latest.is_stream for status in statuses)
-    return has_dump and not DataUsers(view, ()).has_running_client(service)
+    return (has_dump or _is_undo(view, service, new)) and not DataUsers(view, ()).has_running_client(service)
 
 
 def _is_undo(view: StoreView, service: Service, new: Storage) -> bool:
