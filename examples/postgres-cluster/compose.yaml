@@ -10,6 +10,7 @@ services:
     hostname: db-{{.Task.Slot}}
     environment:
       MEMBERS_NETWORK: "{{.Service.Name}}-members"
+      POSTGRES_IMAGE: ${POSTGRES_IMAGE:-postgres:17}
     networks: [default, db-members]
     volumes:
       - db-{{.Task.Slot}}:/var/lib/postgresql/data

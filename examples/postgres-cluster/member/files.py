@@ -58,6 +58,18 @@ def mark(path: Path) -> None:
     sync_volume()
 
 
+def last_setup() -> bytes:
+    return layout.LAST_SETUP.read_bytes() if layout.LAST_SETUP.exists() else b""
+
+
+def record_setup(setup: bytes) -> None:
+    if setup != last_setup():
+        with layout.LAST_SETUP.open("wb", buffering=0) as file:
+            file.write(setup)
+            os.fsync(file.fileno())
+        sync_volume()
+
+
 def sync_volume() -> None:
     descriptor = os.open(layout.VOLUME, os.O_RDONLY)
     try:

@@ -19,6 +19,8 @@ JOINED = VOLUME / "joined"
 """Exists once this member's etcd has been part of a quorum."""
 REBUILDING = VOLUME / "rebuilding"
 """Exists from when the database is set aside until its replacement follows the primary."""
+LAST_SETUP = VOLUME / "last-setup"
+"""Has the image, the user and the settings with which this member last worked."""
 SOCKETS = Path("/var/run/postgresql")
 PATRONI_CONFIG = SOCKETS / "patroni.yaml"
 

@@ -43,6 +43,15 @@ def is_primary(address: str, members_password: str) -> bool:
         return bool(cursor.rowcount)
 
 
+def accepts_login() -> bool:
+    """Return whether this member's PostgreSQL runs, and knows the superuser."""
+    try:
+        with _connect():
+            return True
+    except OSError:
+        return False
+
+
 def system_id() -> str | None:
     """Return the ID of the cluster to which this member's database belongs, if it can be read."""
     command, environ = ["pg_controldata", layout.DATABASE], {**os.environ, "LC_ALL": "C"}

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 
 STRANDED_S = 60.0
 """How long a standby may make no progress, while it can reach the primary, before it is rebuilt."""
+_TRUE = ("on", "true", "yes", "1")
+_DURABLE_VALUES = {"fsync": _TRUE, "synchronous_commit": (*_TRUE, "remote_apply")}
 
 
 @dataclass(frozen=True)
@@ -70,4 +72,7 @@ def parse_settings(arguments: Sequence[str]) -> dict[str, str]:
         if not (name and has_value):
             raise ValueError(f"the command has the argument {word!r}: write each setting as `-c NAME=VALUE`")
         settings[name.lower().replace("-", "_")] = value
+    for name, allowed in _DURABLE_VALUES.items():
+        if settings.get(name, "on").lower() not in allowed:
+            raise ValueError(f"{name}={settings[name]} can lose acknowledged writes: remove it from the command")
     return settings

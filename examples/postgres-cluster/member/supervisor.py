@@ -25,6 +25,7 @@ class Supervisor:
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         self._settings = settings
+        self._setup = json.dumps([os.environ.get("POSTGRES_IMAGE"), config.superuser(), dict(settings)]).encode()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._is_stopping = False
         self._last_report = ""
@@ -87,12 +88,16 @@ class Supervisor:
                 has_set_passwords = False
             if is_primary or current.get("replication_state") == "streaming":
                 layout.REBUILDING.unlink(missing_ok=True)
+                files.record_setup(self._setup)
                 progress.reset(time.monotonic())
             elif not files.has_database() or postgres.is_being_repaired() or not _reaches_primary(password):
                 progress.reset(time.monotonic())
             elif progress.is_stranded(time.monotonic(), postgres.replayed_segment()):
-                self._rebuild("this standby cannot catch up")
-                self._start_patroni()
+                if files.last_setup() == self._setup or postgres.accepts_login():
+                    self._rebuild("this standby cannot catch up")
+                    self._start_patroni()
+                else:  # a new copy of the data would probably fail in the same way
+                    log.error("PostgreSQL has never worked with this command, POSTGRES_USER and POSTGRES_IMAGE")
                 progress = rules.StandbyProgress(time.monotonic())
 
     def _rebuild(self, reason: str) -> None:
@@ -129,7 +134,8 @@ class Supervisor:
         for program, process in self._processes.items():
             if process.poll() is None:
                 continue
-            if program == "etcd" and layout.ETCD.exists() and _have_peers_a_quorum():
+            # A signal, such as that of the OOM killer, is no sign of damaged data.
+            if program == "etcd" and process.returncode > 0 and layout.ETCD.exists() and _have_peers_a_quorum():
                 log.warning("etcd has failed, so it will join the other members again without its data")
                 files.set_etcd_aside()
             raise SystemExit(f"{program} has exited with status {process.returncode}")

@@ -5,7 +5,10 @@ from __future__ import annotations
 import importlib
 import io
 import itertools
+import runpy
+import subprocess
 import sys
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -29,6 +32,25 @@ def member(monkeypatch, tmp_path):
     monkeypatch.setattr(modules.layout, "VOLUME", tmp_path)
     monkeypatch.setattr(modules.layout, "DATABASE", tmp_path / "pgdata")
     return modules
+
+
+@pytest.fixture
+def supervisor(member, monkeypatch, tmp_path):
+    """The supervisor's module, for a member with a database. Its PostgreSQL replays nothing and refuses logins."""
+    postgres = SimpleNamespace(is_being_repaired=bool, replayed_segment=str, accepts_login=bool)
+    monkeypatch.setitem(sys.modules, "member.postgres", postgres)  # the real one needs the image's libraries
+    module = importlib.import_module("member.supervisor")
+    monkeypatch.setattr(module, "postgres", postgres)
+    monkeypatch.setattr(module, "_reaches_primary", lambda password: True)
+    monkeypatch.setattr(module, "_have_peers_a_quorum", lambda: True)
+    monkeypatch.setattr(module, "_POLL_S", 0)
+    monkeypatch.setattr(module.Supervisor, "_start_patroni", lambda self: None)
+    monkeypatch.setattr(member.rules, "STRANDED_S", 0)
+    for name in ("ETCD", "REBUILDING", "LAST_SETUP"):
+        monkeypatch.setattr(member.layout, name, tmp_path / name.lower())
+    member.layout.DATABASE.mkdir()
+    (member.layout.DATABASE / "PG_VERSION").touch()
+    return module
 
 
 @pytest.mark.parametrize("variant", ["compose.yaml", "single.yaml"])
@@ -133,3 +155,54 @@ def test_commits_are_synchronous_and_patroni_never_creates_a_database(member):
     assert shared["postgresql"]["parameters"] == {"max_connections": "200"}
     assert local["postgresql"]["parameters"]["work_mem"] == "8MB"
     assert "bootstrap" not in local
+
+
+@pytest.mark.parametrize("setting", ["synchronous_commit=off", "Synchronous-Commit=local", "fsync=0", "fsync=OFF"])
+def test_settings_that_lose_acknowledged_writes_are_refused(member, setting):
+    with pytest.raises(ValueError, match="can lose acknowledged writes"):
+        member.rules.parse_settings(["-c", setting])
+    assert len(member.rules.parse_settings(["--fsync=ON", "--synchronous-commit=remote_apply"])) == 2
+
+
+@pytest.mark.parametrize(
+    ("settings", "variable", "accepts_login", "is_rebuilt"),
+    [
+        ({}, "UNRELATED", False, True),
+        ({"shared_preload_libraries": "typo"}, "UNRELATED", False, False),
+        ({}, "POSTGRES_USER", False, False),
+        ({}, "POSTGRES_IMAGE", False, False),
+        ({"work_mem": "8MB"}, "UNRELATED", True, True),
+    ],
+)
+def test_a_stranded_standby_is_rebuilt_unless_its_new_settings_may_be_the_cause(
+    member, supervisor, monkeypatch, settings, variable, accepts_login, is_rebuilt
+):
+    def poll_once(settings, **status):
+        monkeypatch.setattr(member.status, "patroni_status", iter([{"role": "replica", **status}]).__next__)
+        with pytest.raises(StopIteration):
+            supervisor.Supervisor(settings)._watch("password")
+
+    poll_once({}, state="running", replication_state="streaming")
+    monkeypatch.setenv(variable, "other")
+    supervisor.postgres.accepts_login = lambda: accepts_login
+    poll_once(settings, state="start failed")
+    assert member.files.has_database() != is_rebuilt
+
+
+@pytest.mark.parametrize(("status", "is_kept"), [(2, False), (-9, True)])
+def test_etcd_keeps_its_data_if_it_was_killed(member, supervisor, status, is_kept):
+    member.layout.ETCD.mkdir()
+    running = supervisor.Supervisor({})
+    running._processes["etcd"] = SimpleNamespace(poll=lambda: status, returncode=status)
+    with pytest.raises(SystemExit, match="etcd has exited"):
+        running._pause()
+    assert member.layout.ETCD.exists() == is_kept
+
+
+def test_a_clone_notices_that_its_source_is_gone(member, monkeypatch):
+    commands = []
+    monkeypatch.setattr(subprocess, "call", lambda command: commands.append(command) or Path(command[-1]).mkdir())
+    monkeypatch.setattr(sys, "argv", ["clone", "--scope=db", "--connstring=host=10.0.0.1 port=5432"])
+    runpy.run_module("member.clone", run_name="__main__")
+    ((*_, source, _, _),) = commands
+    assert {"host=10.0.0.1", "keepalives_idle=10", "keepalives_count=3"} <= set(source.split())
