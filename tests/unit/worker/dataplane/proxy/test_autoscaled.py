@@ -118,7 +118,7 @@ async def test_persistent_connections_spread_to_a_task_that_the_autoscaler_adds(
 
 
 async def test_clients_of_a_former_primary_are_reset_and_new_ones_wait_for_the_next():
-    async with rig() as made, await asyncio.start_server(echo, "127.0.0.1", 0) as server:
+    async with await asyncio.start_server(echo, "127.0.0.1", 0) as server, rig() as made:
         port = server.sockets[0].getsockname()[1]
         services = {SERVICE: ServiceEndpoint(SERVICE, "db", has_primary=True)}
         made.balancer.apply(services, {SERVICE: (backend("old", port),)})
