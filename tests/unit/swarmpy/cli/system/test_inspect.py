@@ -27,6 +27,7 @@ NOT_SUPPORTED: Final = {"configs", "secrets"}
 SAMPLES: Final[dict[str, Any]] = {
     "healthcheck": Healthcheck(test=("CMD-SHELL", "true")),
     "readiness": Healthcheck(test=("TCP", ":80")),
+    "primary": Healthcheck(test=("TCP", ":80")),
     "mounts": (Mount(type=MountType.VOLUME, source="data", target="/data", options={"nocopy": "true"}),),
     "isolation": Isolation(privileged=True),
     "ulimits": (Ulimit("nofile", 1, 2),),

@@ -8,7 +8,7 @@ from scripts.cluster.release import RELEASES
 from swarmpy import __version__
 from swarmpy.model.cluster.node import Capability, ManagerStatus, Node, NodeDescription
 from swarmpy.model.cluster.upgrade import Upgrade, UpgradeState
-from swarmpy.model.cluster.upgrade_path import LAST_RELEASE_COMMIT, MANUAL, SHORT_STEPS, explain_steps, is_upgradable
+from swarmpy.model.cluster.upgrade_path import LAST_RELEASE_COMMIT, SHORT_STEPS, explain_steps, is_upgradable
 from swarmpy.model.features import LAST_LEVEL, LAST_RELEASE
 from swarmpy.model.states import NodeState
 from tests.support.pages import blocks
@@ -69,7 +69,7 @@ def test_steps_start_where_the_swarm_is(version: str, state: UpgradeState | None
 
 
 def test_manual_shows_the_steps_that_are_printed() -> None:
-    (block,) = [block for block in blocks(MANUAL) if LAST_RELEASE_COMMIT in block.text]
+    (block,) = [block for block in blocks("docs/older-releases.md") if LAST_RELEASE_COMMIT in block.text]
     assert [command.text for command in block.commands()] == commands(explain_steps([node("m", "0.8.0")], None))
 
 
