@@ -28,7 +28,8 @@ class FakeNode:
 
     def start(self, name, used, reserved=0, **container):
         task = TaskSpec(container=ContainerSpec(**container), reservations=Resources(memory_bytes=reserved))
-        self.tasks[name] = SimpleNamespace(id=name, run=0, version=SimpleNamespace(task=task), host_config=HostConfig())
+        version = SimpleNamespace(task=task, labels={})
+        self.tasks[name] = SimpleNamespace(id=name, run=0, version=version, host_config=HostConfig())
         self.used[name] = used
         self.has_tasks.set()
 
