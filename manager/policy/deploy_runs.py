@@ -16,6 +16,7 @@ from swarmpy.manager.store.tables import SERVICES, STACK_DEPLOYS, STAGED_SERVICE
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.deploys.deploy_run import DeployEventKind, DeployPhase
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
+from swarmpy.model.states import RunState
 from swarmpy.model.workload.service import Service
 
 _STARTS: Final = (DeployEventKind.CREATED, DeployEventKind.UPDATED, DeployEventKind.RETRIED)
@@ -36,7 +37,9 @@ def unproven_dependencies(view: StoreView, service: Service) -> list[str]:
     after = {row.name: row.desired.after for row in staged if row.desired}
     changed = {entry.name for deploy in deploys for entry in deploy.services if entry.is_changed}
     names = dependency_closure(service.name, lambda name: after.get(name, ()))
-    return [name for name in names if name in changed or not (service.baseline and service.baseline.was_running)]
+    has_completed = any(run.state is RunState.COMPLETE for run in service.runs)
+    has_worked = has_completed or (service.baseline is not None and service.baseline.was_running)
+    return [name for name in names if name in changed or not has_worked]
 
 
 def have_retries_ended(view: StoreView, service: Service) -> bool:
