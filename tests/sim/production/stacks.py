@@ -149,6 +149,7 @@ class Stacks:
     async def start(self) -> None:
         await self._app.use_safe_defaults()
         assert (await self._app.deploy(*self._running.services)).result is DeployResult.SUCCEEDED
+        await self._cluster.wait(300)  # the database never listens, and until then excuses its dependents' failures
 
     async def deploy(self) -> None:
         base = self._running._replace(number=self._model.next_number() + 1, api_fate="-server", docs_fate="")
