@@ -40,13 +40,14 @@ from swarmpy.model.deploys.deploy_run import DeployEvent, DeployEventKind, Deplo
 from swarmpy.model.deploys.stack_deploy import DeployResult, StackDeploy
 from swarmpy.model.reports.task_counts import count_tasks
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder
+from swarmpy.model.states import FailureAction, Runtime, TaskState, UpdateOrder, UpdateState
 from swarmpy.model.storage.changes.renames import may_be_second_copy
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook, awaits_verdict, is_rolling_out
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.route_claims import conflicting_services
 from swarmpy.model.workload.run_once import runs_once
 from swarmpy.model.workload.service import Service
+from swarmpy.model.workload.template import lasting_template
 
 _KINDS: Final = {
     DeployAction.CREATE: DeployEventKind.CREATED,
@@ -112,7 +113,7 @@ def _stop_on_failure(state: DeployState, results: Mapping[str, ServiceResult]) -
     failed = [name for name in changed if not _is_open(state, name, results[name])]
     if not failed:
         return None
-    if any(_takes_others_back(state, name) for name in failed):
+    if any(_takes_others_back(state, name) or _has_failed_after_update(state, name) for name in failed):
         return undoing(state.deploy, results[failed[0]].message, state.now_s, tuple(failed))
     return _failed(state, failed, results[failed[0]].message)
 
@@ -137,6 +138,19 @@ def _takes_others_back(state: DeployState, name: str) -> bool:
         return True
     is_new = state.latest[name].kind is DeployEventKind.CREATED
     return (is_new or _has_taken_route(state, service)) and not reason_to_stay(state, service)
+
+
+def _has_failed_after_update(state: DeployState, name: str) -> bool:
+    """Return whether a version that replaced a working one has failed only after its update had completed.
+
+    It is then too late for the service to roll itself back, but the deploy can still do that.
+    """
+    service, before = state.service(name), state.staged[name].before
+    if service is None or before is None or service.update_status.state is not UpdateState.COMPLETED:
+        return False
+    was_running = service.baseline is not None and service.baseline.was_running
+    has_new_tasks = lasting_template(before) != lasting_template(service.spec)
+    return was_running and has_new_tasks and not reason_to_stay(state, service)
 
 
 def _has_taken_route(state: DeployState, service: Service) -> bool:

@@ -1,6 +1,7 @@
 """Stack deploys that the leader carries out: they succeed or return as a whole, whatever becomes of the client."""
 
 import random
+from functools import partial
 
 import pytest
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from swarmpy.model.deploys.stack_deploy import DeployResult
 from swarmpy.model.spec.rollout import RolloutPolicy
 from swarmpy.model.spec.secret import SecretSpec
 from swarmpy.model.spec.service_spec import STACK_LABEL, FileReference, OmittedSettings, ServiceMode
-from swarmpy.model.states import HealthAction
+from swarmpy.model.states import HealthAction, UpdateState
 from swarmpy.model.workload.rollout_status import RolloutAction
 from swarmpy.model.workload.second_tries import EARLY_S
 from tests.sim.production.model import ADMIN, OPERATOR
@@ -54,6 +55,27 @@ async def test_a_service_that_is_rolled_back_takes_the_others_with_it(world, bad
     assert app.numbers == {"db": 1, "web": 1, "worker": 1}
     assert describe_changes(APP, app.latest.run)[0] == "The deploy of stack app was undone:"
     assert all(world.cluster.serving(name) for name in app.images)
+
+
+@pytest.mark.parametrize("rolls_back", [True, False])
+@scenario
+async def test_a_version_that_turns_bad_after_its_update_still_undoes_the_running_deploy(world, rolls_back):
+    policy = {"omitted": OmittedSettings(update_failure_action=rolls_back, is_image_built=True)}
+    app = await deployed(world, service("worker", 1, **policy), service("web", 1))
+    await app.start(service("worker", 2, fate="-latercrash", **policy), service("web", 2, fate="-slowready"))
+    await world.until(lambda: world.cluster.service("app_worker").update_status.state is UpdateState.COMPLETED)
+    deploy = await app.finish()
+    assert "app_worker" in deploy.message
+    assert (deploy.result, app.numbers["worker"]) == ((ROLLED_BACK, 1) if rolls_back else (FAILED, 2))
+    assert app.numbers["web"] == app.numbers["worker"]
+
+
+@scenario
+async def test_crashes_of_tasks_that_a_deploy_did_not_replace_do_not_undo_it(world):
+    worker = partial(service, "worker", 1, fate="-latercrash")
+    app = await deployed(world, worker(), service("web", 1))
+    await app.deploy(worker(labels={"team": "ops"}), service("web", 2, fate="-slowready"))
+    assert app.latest.result is not ROLLED_BACK and app.numbers == {"worker": 1, "web": 2}
 
 
 @pytest.mark.parametrize("fate", ["", "-crash"])

@@ -2,6 +2,7 @@
 
 An image's tag says how its tasks behave: `app:7-9000` listens on port 9000, and `app:8-8000-crash` exits at once.
 With `-latecrash` a task exits after it has become ready, and with `-deaf` it becomes ready without any listener.
+With `-latercrash` it exits only after the default monitor period.
 With `-slowstop` it keeps running for `SLOW_STOP_S` after it was told to stop. A task with the command `sleep 20`
 completes after that many seconds, and one with `-quits` at once.
 
@@ -68,6 +69,7 @@ USE_SPEEDUP = 75
 """The model divides the times of a volume's record by this, both the product's and those that the manual promises."""
 USE_INTERVAL_S = inventory.USE_INTERVAL_S / USE_SPEEDUP
 LATE_CRASH_S = 7.0
+LATER_CRASH_S = 13.0
 SLOW_STOP_S = 3.0
 SLOW_START_S = 70.0
 SLOW_READY_S = 40.0
@@ -435,6 +437,7 @@ class Worker:
         is_refused = self.fails_new_tasks or (process.version.name, process.image) in self.refused_versions
         fails_at_once = not status.ready and (process.image.endswith("-crash") or is_refused)
         fails_late = process.image.endswith("-latecrash") and uptime_s >= LATE_CRASH_S
+        fails_later = process.image.endswith("-latercrash") and uptime_s >= LATER_CRASH_S
         if process.stops_at is not None:
             if now_s >= process.stops_at:
                 self._set_status(process, state=TaskState.SHUTDOWN, exit_code=0)
@@ -443,7 +446,7 @@ class Worker:
         elif fails_late and zlib.crc32(process.image.encode()) % 2:  # half of these versions leak, and are evicted
             eviction = {"exit_code": 137, "error": "out of memory: evicted", "reason": Reason.OUT_OF_MEMORY.value}
             self._exit(process, state=TaskState.FAILED, **eviction)
-        elif fails_at_once or fails_late or process.has_corrupt_data:
+        elif fails_at_once or fails_late or fails_later or process.has_corrupt_data:
             self.crash(process)
         elif process.image.endswith("-quits") or (command[:1] == ("sleep",) and uptime_s >= float(command[1])):
             self._exit(process, state=TaskState.COMPLETE, exit_code=0)
