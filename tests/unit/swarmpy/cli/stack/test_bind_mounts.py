@@ -4,6 +4,7 @@ import asyncio
 import io
 import os
 import random
+import re
 import shlex
 from contextlib import contextmanager
 from functools import partial
@@ -199,6 +200,27 @@ async def test_all_problems_are_reported_with_their_edits_before_any_change(shop
     for line, edit in zip(lines[1:], (*edits, "`- uploads:/www:ro`"), strict=True):
         assert edit in line
     assert not shop.secrets() and not list(shop.api.store.view().all(SERVICES))
+
+
+@pytest.mark.parametrize(
+    ("entry", "files_to_add"),
+    [
+        ("./server.conf:/config/server.conf", {}),
+        ("./acme.json:/acme.json", {}),
+        ("./uploads:/uploads", {}),
+        ("./:/mnt", {}),
+        ("/var/www/html:/var/www/html:ro", {"html/index.html": "page"}),
+    ],
+)
+async def test_each_printed_entry_replaces_a_refused_bind_mount(shop, entry, files_to_add):
+    write_files(shop.root, {"acme.json": "", "uploads/photo.jpg": "data"})
+    shop.write(entry)
+    edits = re.findall(r"write `- (.+?)`(?: and add `(.+?)` to the top-level)?", await shop.run(PLAN, status=1))
+    assert edits
+    write_files(shop.root, files_to_add)
+    for new_entry, volume in edits:
+        shop.write(new_entry, others=f"volumes: {{{volume} }}")
+        await shop.run(PLAN, status=2)
 
 
 async def test_what_differs_from_compose_is_said(shop):

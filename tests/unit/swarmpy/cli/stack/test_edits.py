@@ -78,6 +78,13 @@ EDITS = [
         {"secret://p": "${P:-secret://p}"},
     ),
     (stack("ports: ['80:80']", "ports: ['80:81']"), "choose another port", {"80:81": "81:81"}),
+    (stack("ports: '80:80'"), "put [ ] around it", {"'80:80'": "['80:80']"}),
+    (stack("network: [default]"), "did you mean networks?", {"network:": "networks:"}),
+    (
+        stack("volumes: ['v:/v']", top="volumes: {v: {driver_opts: {type: nfs}}}"),
+        "such as type=nfs and device=:/export",
+        {"type: nfs": "type: nfs, device: ':/export'"},
+    ),
     (stack("ports: [{target: 80, x-allow: []}]"), "write [private]", {"[]": "[private]"}),
     (
         stack("x-allow: [private]"),
