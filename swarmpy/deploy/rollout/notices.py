@@ -148,8 +148,14 @@ def _has_lost_a_port(rollout: Rollout, task: Task) -> bool:
 def _find_problems(rollout: Rollout) -> Iterator[_Problem]:
     if rollout.progress.note:
         yield _Problem(_Kind.BLOCKED, rollout.progress.note)
+    problems = _replica_problems(rollout)
     if (verdict := rollout.service.current_verdict) is not None and verdict.reason == Reason.AWAITS_LISTENER:
         yield _Problem(_Kind.BLOCKED, verdict.message)
+        problems = (problem for problem in problems if problem.kind is not _Kind.SLOW)  # the verdict explains these
+    yield from problems
+
+
+def _replica_problems(rollout: Rollout) -> Iterator[_Problem]:
     if rollout.last_exits:
         last = rollout.last_exits[-1]
         yield _Problem(_Kind.EXITED, last.exit_reason, last)

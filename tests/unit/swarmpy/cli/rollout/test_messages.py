@@ -23,6 +23,7 @@ from swarmpy.model.spec.service_spec import (
 from swarmpy.model.states import RestartCondition, TaskState
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.task import Task
+from swarmpy.model.workload.verdict import VerdictState, VersionVerdict
 from swarmpy.reasons import Reason
 
 SPEC = ServiceSpec(name="web", mode=ServiceMode(replicas=2), endpoint=EndpointSpec(ports=(PortSpec(80, 8080),)))
@@ -88,6 +89,13 @@ def test_a_start_of_ordinary_length_gets_no_notice(reason):
 def test_a_task_that_cannot_start_is_reported_early():
     pending = task(2, 1, state=TaskState.PENDING, ready=False, pending_reason="no suitable node")
     assert timeline(rollout(*OLD, pending)) == [(3, "web.1: no suitable node")]
+
+
+def test_a_proxy_that_waits_for_its_backend_is_not_reported_as_a_possible_mistake():
+    message = "waiting for api, which it depends on, to listen on a port"
+    verdict = VersionVerdict(UPDATE.spec_version, VerdictState.PENDING, Reason.AWAITS_LISTENER.value, message)
+    snapshot = rollout(task(2, 1, **STARTING), service=replace(UPDATE, verdict=verdict))
+    assert timeline(snapshot) == [(3, f"web: {message}")]
 
 
 def test_a_task_that_has_begun_to_listen_is_not_reported_as_slow():
