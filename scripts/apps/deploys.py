@@ -1,10 +1,11 @@
-"""Deploys mistakes and good changes under swarmpy. The projects run at the same time, each with its cases in order."""
+"""Deploys mistakes and good changes under swarmpy. A few projects run at a time, each with its cases in order."""
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import json
+import os
 import signal
 import time
 from collections.abc import AsyncIterator, Mapping, Sequence
@@ -28,7 +29,8 @@ from swarmpy.errors import SwarmError
 from swarmpy.worker.machine.listening_ports import tcp_listeners
 from swarmpy.worker.machine.namespace import open_in
 
-_MAX_FIRST_DEPLOYS: Final = 6
+_MAX_PROJECTS: Final = (os.cpu_count() or 1) + 1
+"""How many projects run at once. The cases' time limits assume that the containers do not wait long for a CPU."""
 _POLL_INTERVAL_S: Final = 2.0
 _REQUEST_INTERVAL_S: Final = 0.5
 _SETTLE_TIMEOUT_S: Final = 90.0
@@ -69,22 +71,15 @@ class DeploySuite:
                     for project in DEPLOY_PROJECTS
                     if (cases := [case for case in self.cases if case.project == project.name])
                 }
-                for stack in stacks:
-                    await stack.check_out()
-                # Finish all first deploys before any case is timed, since unpacking their images loads the machine.
-                limit = asyncio.Semaphore(_MAX_FIRST_DEPLOYS)
+                limit = asyncio.Semaphore(_MAX_PROJECTS)
                 async with asyncio.TaskGroup() as group:
                     for stack, cases in stacks.items():
-                        group.create_task(self._prepare(stack, cases[0], limit))
-                async with asyncio.TaskGroup() as group:
-                    for stack, cases in stacks.items():
-                        group.create_task(self._run_cases(stack, cases))
+                        group.create_task(self._run_project(stack, cases, limit))
 
-    async def _prepare(self, stack: _Stack, first: Case, limit: asyncio.Semaphore) -> None:
-        if first.kind is not Kind.FIRST_VERSION and not first.before:
-            async with limit:
-                with contextlib.suppress(*_FAILURES):  # the first case tries again, and reports the error
-                    await stack.start_over()
+    async def _run_project(self, stack: _Stack, cases: Sequence[Case], limit: asyncio.Semaphore) -> None:
+        async with limit:
+            await stack.check_out()
+            await self._run_cases(stack, cases)
 
     async def _run_cases(self, stack: _Stack, cases: Sequence[Case]) -> None:
         for case in cases:
