@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from functools import partial
@@ -138,7 +139,7 @@ def convert(
     }
     context = StackConversionContext(
         *(stack, directory, environ, runtime, networks, parse_stack_volumes(document, stack, diagnostics), data),
-        frozenset(services),
+        _full_names(stack, services),
         shell=environ if shell is None else shell,
         fallbacks=fallbacks or {},
     )
@@ -274,11 +275,11 @@ def _parse_runtime(node: YamlNode, default: Runtime, path: str, diagnostics: Sta
     return default if found is None else found
 
 
-def _full_name(short: str, context: StackConversionContext) -> str:
-    """Return a service's name in the swarm. That must be one DNS label, so dots become dashes if that name is free."""
-    dashed = short.replace(".", "-")
-    is_taken = dashed != short and any(other.replace(".", "-") == dashed for other in context.services - {short})
-    return f"{context.stack}_{short if is_taken else dashed}"
+def _full_names(stack: str, services: Iterable[str]) -> dict[str, str]:
+    """Return the services' names in the swarm. Each must be one DNS label, so dots become dashes if that is free."""
+    dashed = {short: short.replace(".", "-") for short in services}
+    users = Counter(dashed.values())
+    return {short: f"{stack}_{short if users[name] > 1 else name}" for short, name in dashed.items()}
 
 
 def _convert_service(
@@ -293,9 +294,8 @@ def _convert_service(
     labels = diagnostics.read(deploy, "labels", f"{path}.deploy", values.labels) or {}
     mode = diagnostics.read(deploy, "endpoint_mode", f"{path}.deploy", _parse_endpoint_mode)
     task = _convert_task(node, path, context, source_keys, diagnostics)
-    full_names = {short: _full_name(short, context) for short in context.services}
     spec = ServiceSpec(
-        name=full_names[name],
+        name=context.full_names[name],
         labels={
             **labels,
             STACK_LABEL: context.stack,
@@ -310,7 +310,7 @@ def _convert_service(
             child_mapping(deploy, "rollback_config"), f"{path}.deploy.rollback_config", diagnostics
         ),
         endpoint=replace_fields(EndpointSpec(ports=ports), mode=mode),
-        routes=parse_routes(extension, path, context.data, full_names, diagnostics),
+        routes=parse_routes(extension, path, context.data, context.full_names, diagnostics),
         release=parse_rollout_policy(keys, path, source_keys, diagnostics),
         autoscaling=parse_autoscaling(keys, path, diagnostics),
         backup=parse_backup(keys, path, diagnostics),
@@ -360,7 +360,7 @@ def _parse_constraints(node: YamlNode, context: StackConversionContext) -> tuple
     """Parse placement constraints into their stored form, adding the stack prefix to the stack's service names."""
 
     def named(short: str) -> str:
-        return _full_name(short, context) if short in context.services else short
+        return context.full_names.get(short, short)
 
     return tuple(
         constraints.map_service_names(constraints.normalize_constraint(text), named) for text in values.strings(node)

@@ -71,6 +71,8 @@ def _string_mappings(document: YamlNode) -> Iterator[tuple[str, YamlNode]]:
 
 def docker_scalar_text(written: str) -> str:
     """Return the string that the Docker CLI would produce for an unquoted YAML scalar."""
+    if not written:
+        return written
     if (time := _TIME.fullmatch(written)) is not None:
         year, month, day, hour, minute, second = (int(part or 0) for part in time.groups())
         return f"{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02} +0000 UTC"

@@ -91,6 +91,7 @@ def test_a_range_of_exposed_ports_that_is_too_long_does_not_stop_the_deploy():
 
 SHAPES = {
     "dependencies": lambda n: services(n, "depends_on: [s@]"),
+    "names with dots": lambda n: {"c.yml": "services:\n" + each(n, "  s.#: {image: x}\n")},
     "missing dependencies": lambda n: service(f"depends_on: [{each(4 * n, 'm#,')}]"),
     "warnings": lambda n: service(f"sysctls: {{{each(4 * n, 'vm.a#: $V#,')}}}"),
     "tabs": lambda n: {"c.yml": "a:" + "\t" * 20 * n + "b"},

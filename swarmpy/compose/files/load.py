@@ -34,7 +34,7 @@ PROJECT_NAME_VARIABLE: Final = "COMPOSE_PROJECT_NAME"
 _PIPES: Final = ("/dev/fd/", "/dev/stdin", "/proc/self/fd/")
 
 
-@dataclass(frozen=True)
+@dataclass(frozen=True, repr=False)  # it is large, and its variables may be passwords
 class LoadedStack:
     """A merged Compose document, with its base directory and interpolation variables.
 
@@ -248,6 +248,8 @@ class _StackLoader:
 
     def _with_variables(self, document: YamlNode, variables: Mapping[str, str]) -> YamlNode:
         def substitute(text: str, at: SourceLocation) -> str:
+            if "$" not in text:
+                return text
             text, stray = escape_stray_dollars(text)
             if stray:
                 message = f'"{stray}" is not a variable and is kept literally: use "${stray}", as Docker requires'

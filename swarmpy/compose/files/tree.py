@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import codecs
+import contextlib
 import re
 from bisect import bisect_left
 from collections.abc import Callable, Mapping
@@ -10,6 +11,9 @@ from dataclasses import dataclass, replace
 from typing import Any, Final, TypeAlias
 
 import yaml
+from yaml.composer import Composer
+from yaml.constructor import SafeConstructor
+from yaml.resolver import BaseResolver
 
 from swarmpy.compose.files.limits import MAX_DEPTH, MAX_KEY_LENGTH, MAX_NUMBER_LENGTH, LimitError, YamlExpansionBudget
 from swarmpy.compose.files.yaml_errors import describe_lookalike, explain_yaml_error, non_string_key_message
@@ -134,62 +138,8 @@ def _check_depth(depth: int, location: SourceLocation) -> None:
         raise LimitError(f"{location}: its values are nested too deep: the limit is {MAX_DEPTH} levels")
 
 
-class _Loader(yaml.SafeLoader):
-    """A loader with YAML 1.2 scalars: `yes` is a string, and `22:22` is not a base-60 number.
-
-    `0o17` is a string too: the only octal values in a stack file are file modes, which are parsed from their digits.
-    """
-
-    yaml_implicit_resolvers: dict[str, list[tuple[str, re.Pattern[str]]]] = {}  # noqa: RUF012  # as in the base class
-
-    def __init__(self, text: str, file: str) -> None:
-        super().__init__(text)
-        self._file = file
-        self._depth = 0
-        self._anchor_offsets: list[int] = []
-        self._budget = YamlExpansionBudget()
-
-    def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
-        """Compose a node, enforcing size and depth limits and allowing anchors to be redefined, as
-        the YAML spec does.
-        """
-        event = self.peek_event()  # type: ignore[no-untyped-call]  # stubs lack it
-        if not self.check_event(yaml.AliasEvent):
-            self.anchors.pop(event.anchor, None)
-            if event.anchor is not None:
-                self._anchor_offsets.append(event.start_mark.index)
-        location = SourceLocation(self._file, event.start_mark.line + 1)
-        _check_depth(self._depth, location)
-        is_key = index is None and parent is not None
-        self._budget.charge(values=not is_key, where=location)
-        self._depth += 1
-        node = super().compose_node(parent, index)
-        self._depth -= 1
-        return node
-
-    def defines_anchor(self, key: yaml.Node, value: yaml.Node) -> bool:
-        """Return whether the text of a mapping's entry has an anchor. The value of an alias ends before its key."""
-        offsets = self._anchor_offsets
-        return bisect_left(offsets, key.end_mark.index) < bisect_left(offsets, value.end_mark.index)
-
-    def first_document(self) -> yaml.Node | None:
-        """Return the first document that is not empty."""
-        while self.check_node():
-            node = self.get_node()
-            if node is not None and (node.value or not isinstance(node, yaml.ScalarNode)):
-                return node
-        return None
-
-    def next_document_line(self, text: str) -> int:
-        """Return the line where a further document starts, or 0 if there is none. A trailing `---` does not count.
-
-        That document is not parsed, so it need not be valid YAML.
-        """
-        if not self.check_node():
-            return 0
-        start = self.peek_event().start_mark  # type: ignore[no-untyped-call]  # stubs lack it
-        lines = text[start.index :].splitlines()
-        return 0 if all(line.partition("#")[0].strip() in _EMPTY for line in lines) else start.line + 1
+class _TabParser(yaml.SafeLoader):
+    """PyYAML's parser in Python, which is made to accept tabs in more places than libyaml does."""
 
     def scan_to_next_token(self) -> None:
         """Treat tabs as whitespace except in indentation, as the YAML spec and the Docker CLI do."""
@@ -220,12 +170,92 @@ class _Loader(yaml.SafeLoader):
         return bool(before.strip()) or self.peek(length) in (*_LINE_ENDS, "#")
 
 
+class _Loader(Composer, SafeConstructor, BaseResolver):
+    """A loader with YAML 1.2 scalars: `yes` is a string, and `22:22` is not a base-60 number.
+
+    `0o17` is a string too: the only octal values in a stack file are file modes, which are parsed from their digits.
+    """
+
+    def __init__(self, parser: yaml.CSafeLoader | _TabParser, file: str) -> None:
+        Composer.__init__(self)
+        SafeConstructor.__init__(self)
+        BaseResolver.__init__(self)
+        # Only the parser's events are used: libyaml's own composer has no limits, and refuses a redefined anchor.
+        self.check_event, self.get_event = parser.check_event, parser.get_event
+        self.peek_event: Callable[[], Any] = parser.peek_event
+        self._file = file
+        self._depth = 0
+        self._anchor_offsets: list[int] = []
+        self._budget = YamlExpansionBudget()
+
+    def compose_node(self, parent: yaml.Node | None, index: Any) -> yaml.Node | None:
+        """Compose a node, enforcing size and depth limits and allowing anchors to be redefined, as
+        the YAML spec does.
+        """
+        event = self.peek_event()
+        if event.anchor is not None and not isinstance(event, yaml.AliasEvent):
+            self.anchors.pop(event.anchor, None)
+            self._anchor_offsets.append(event.start_mark.index)
+        if isinstance(event, yaml.ScalarEvent) and event.tag == "!":
+            event.implicit = (True, False)  # a lone `!` is null, as in Docker; libyaml would make it a string
+        location = SourceLocation(self._file, event.start_mark.line + 1)
+        _check_depth(self._depth, location)
+        is_key = index is None and parent is not None
+        self._budget.charge(values=not is_key, where=location)
+        self._depth += 1
+        node = super().compose_node(parent, index)
+        self._depth -= 1
+        return node
+
+    def defines_anchor(self, key: yaml.Node, value: yaml.Node) -> bool:
+        """Return whether the text of a mapping's entry has an anchor. The value of an alias ends before its key."""
+        offsets = self._anchor_offsets
+        return bisect_left(offsets, key.end_mark.index) < bisect_left(offsets, value.end_mark.index)
+
+    def first_document(self) -> yaml.Node | None:
+        """Return the first document that is not empty."""
+        while self.check_node():
+            node = self.get_node()
+            if node is not None and (node.value or not isinstance(node, yaml.ScalarNode)):
+                return node
+        return None
+
+    def next_document_line(self, text: str) -> int:
+        """Return the line where a further document starts, or 0 if there is none. A trailing `---` does not count.
+
+        That document is not parsed, so it need not be valid YAML.
+        """
+        if not self.check_node():
+            return 0
+        start = self.peek_event().start_mark
+        lines = text[start.index :].splitlines()
+        return 0 if all(line.partition("#")[0].strip() in _EMPTY for line in lines) else start.line + 1
+
+
+def _compose(text: str, file: str) -> tuple[_Loader, yaml.Node | None, int]:
+    """Return a loader, the first document that is not empty, and the line of a further document or 0.
+
+    libyaml is many times faster than the parser in Python. But it refuses some valid tabs, and its errors do not say
+    what it has found, so the other parser decides about a text that libyaml refuses. It also gets a text with a stray
+    byte order mark, which libyaml would take for indentation.
+    """
+
+    def compose_with(parser: yaml.CSafeLoader | _TabParser) -> tuple[_Loader, yaml.Node | None, int]:
+        loader = _Loader(parser, file)
+        return loader, loader.first_document(), loader.next_document_line(text)
+
+    if "\ufeff" not in text:
+        with contextlib.suppress(yaml.YAMLError, UnicodeError):
+            return compose_with(yaml.CSafeLoader(text))
+    return compose_with(_TabParser(text))
+
+
 class _UnquotedScalar(str):
     """The source text of a number or boolean, to be dumped without quotes."""
 
 
-class _Dumper(yaml.SafeDumper):
-    """A dumper that quotes strings which YAML 1.1 or `_Loader` would read as another type."""
+class _Dumper(yaml.CSafeDumper):
+    """A dumper that quotes strings which YAML 1.1, Docker or `_Loader` would read as another type."""
 
 
 for _tag, _pattern, _first in (
@@ -241,6 +271,7 @@ for _tag, _pattern, _first in (
 ):
     for _class in (_Loader, _Dumper):
         _class.add_implicit_resolver(f"tag:yaml.org,2002:{_tag}", re.compile(f"(?:{_pattern})\\Z"), list(_first))
+_Dumper.add_implicit_resolver("tag:yaml.org,2002:int", re.compile(r"0o[0-7]+\Z"), ["0"])  # a number for Docker
 
 
 def _represent(dumper: _Dumper, text: _UnquotedScalar) -> yaml.Node:
@@ -286,19 +317,15 @@ def parse(
         SwarmError: INVALID_ARGUMENT, with file and line.
     """
     try:
-        loader = _Loader(text, file)
-        try:
-            root = loader.first_document()
-            if root is None:
-                return YamlNode({}, SourceLocation(file, 1))
-            if line := loader.next_document_line(text):
-                message = "a second YAML document starts here and is ignored, as in Docker: move it to its own file"
-                on_warning(SourceLocation(file, line), "", message)
-            return _TreeBuilder(file, loader, on_error, budget or YamlExpansionBudget()).build(
-                root, SourceLocation(file, root.start_mark.line + 1)
-            )
-        finally:
-            loader.dispose()
+        loader, root, next_line = _compose(text, file)
+        if root is None:
+            return YamlNode({}, SourceLocation(file, 1))
+        if next_line:
+            message = "a second YAML document starts here and is ignored, as in Docker: move it to its own file"
+            on_warning(SourceLocation(file, next_line), "", message)
+        return _TreeBuilder(file, loader, on_error, budget or YamlExpansionBudget()).build(
+            root, SourceLocation(file, root.start_mark.line + 1)
+        )
     except yaml.MarkedYAMLError as error:
         line, reason = explain_yaml_error(error, text)
         raise invalid(f"{file}:{line}: not valid YAML: {reason}") from error
@@ -329,7 +356,7 @@ def _as_written(node: YamlNode) -> Any:
 
 def _may_be_a_number(node: yaml.Node) -> bool:
     """Return whether a scalar is unquoted and starts with a digit, so other parsers may read it as a number or date."""
-    return isinstance(node, yaml.ScalarNode) and node.style is None and node.value[:1].isdecimal()
+    return isinstance(node, yaml.ScalarNode) and not node.style and node.value[:1].isdecimal()
 
 
 class _TreeBuilder:
@@ -372,8 +399,10 @@ class _TreeBuilder:
     def _scalar(self, node: yaml.ScalarNode, location: SourceLocation) -> Scalar:
         tag: str = node.tag
         if tag == OVERRIDE:  # this tag does not specify a type
-            is_plain = node.style is None
+            is_plain = not node.style
             tag = self._loader.resolve(yaml.ScalarNode, node.value, (is_plain, False))  # type: ignore[no-untyped-call]  # stubs lack it
+        if tag == f"{_STANDARD_TAG_PREFIX}str":
+            return str(node.value)
         if (
             tag in (f"{_STANDARD_TAG_PREFIX}int", f"{_STANDARD_TAG_PREFIX}float")
             and len(node.value) > MAX_NUMBER_LENGTH

@@ -43,7 +43,7 @@ class StackConversionContext:
 
     `shell` is the part of `environ` that does not come from `.env`. `docker_env` collects, by service path, the
     environment values that the Docker CLI would parse differently, and `blank_in_shell` those that it would fill in.
-    For `fallbacks`, see `convert`.
+    `full_names` has each service's name in the swarm, by its name in the file. For `fallbacks`, see `convert`.
     """
 
     stack: str
@@ -53,7 +53,7 @@ class StackConversionContext:
     networks: Mapping[str, StackNetwork]
     volumes: StackVolumes
     data: Mapping[str, Mapping[str, StackConfigOrSecret]]
-    services: frozenset[str] = frozenset()
+    full_names: Mapping[str, str] = field(default_factory=dict)
     budget: YamlExpansionBudget = field(default_factory=YamlExpansionBudget)
     shell: Mapping[str, str] = field(default_factory=dict)
     fallbacks: Mapping[str, str] = field(default_factory=dict)
@@ -180,7 +180,7 @@ def _parse_environment(
         for name, child in node.value.items() if isinstance(node.value, dict) else ():
             if (text := docker_scalar_text(child.written)) != child.written:
                 docker_env[name] = text
-        spaced = dict.fromkeys(entry for entry in given if any(c.isspace() for c in entry.partition("=")[0]))
+        spaced = dict.fromkeys(entry for entry in given if any(map(str.isspace, entry.partition("=")[0])))
         for entry in spaced:
             name, colon, value = entry.partition("=")[0].partition(": ")
             reason = f"write {name}={value}" if colon and "=" not in entry else "a variable name cannot contain spaces"
