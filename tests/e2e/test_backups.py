@@ -16,6 +16,7 @@ from scripts.cluster import processes
 from swarmpy.backup.restic.snapshots import MIN_KEPT
 from swarmpy.model.spec.service_spec import STACK_LABEL
 from swarmpy.security.recovery_key import new_recovery_key
+from swarmpy.worker.backup.pause import MAX_COPIED_BYTES
 from tests.e2e.test_volume_transfers import add_special_files, data_dir, describe
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm, load_images
 from tests.support.pages import ROOT
@@ -220,6 +221,7 @@ async def test_a_pause_ends_when_it_is_too_long_or_canceled_or_the_worker_dies(t
         await deploy(swarm, tmp_path, stack, volumes=2)
         (task,) = await swarm.running("shop_files", 1)
         rows = data_dir(node, "shop_a") / "rows"
+        rows.with_name("large").write_bytes(bytes(MAX_COPIED_BYTES + 1))  # a small volume would have no stubs
 
         async def assert_resumed():
             size = rows.stat().st_size

@@ -9,6 +9,7 @@ from swarmpy.deploy.packing.project_volumes import project_volume_name
 from swarmpy.model.storage.backup import MAX_UNNAMED_BYTES
 from swarmpy.model.storage.backup_scope import copy_backup_name, directory_backup_name
 from swarmpy.security.recovery_key import new_recovery_key
+from swarmpy.worker.backup.pause import MAX_COPIED_BYTES
 from tests.e2e.test_backups import run
 from tests.e2e.test_volume_transfers import data_dir
 from tests.support.overlay_swarm import IMAGE, OverlaySwarm
@@ -47,6 +48,7 @@ async def test_all_that_services_write_is_saved_and_a_directory_is_restored_on_r
     for file in files:
         file.write_text("saved")
     os.truncate(host / "films/long", MAX_UNNAMED_BYTES + 1)
+    (host / "uploads/large").write_bytes(bytes(MAX_COPIED_BYTES + 1))  # small directories would have no stubs
     (project / "stack.yml").write_text(STACK.format(image=IMAGE, host=host))
     async with OverlaySwarm(1) as swarm:
         node, data = swarm.manager, project_volume_name("shop", "./data")

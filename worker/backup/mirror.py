@@ -14,6 +14,8 @@ its size and mtime match the warm-up snapshot, whose content restic then reuses.
 
 The stubs stay for the next backup. New ones would have new inode numbers, so restic would store every directory again.
 
+A small volume needs no warm-up and no stubs: `copy_all` takes the warm-up's place, and restic runs only once.
+
 Changes are found by their ctime, which the caller makes reliable for memory maps by flushing the file system first. A
 directory that has taken another's place is found by its inode, since the files below it keep their ctimes.
 
@@ -25,6 +27,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import itertools
 import json
 import os
 import posixpath
@@ -66,13 +69,23 @@ class Mirror:
         os.makedirs(COPIES, mode=0o700, exist_ok=True)
         self._sync([DATA], with_data=False)
 
+    def is_within(self, max_entries: int, max_bytes: int) -> bool:
+        """Return whether the mirror has at most so many entries, of at most this size in all."""
+        entries = list(itertools.islice(self._entries(), max_entries + 1))
+        return len(entries) <= max_entries and sum(os.lstat(entry).st_size for entry in entries) <= max_bytes
+
+    def copy_all(self) -> None:
+        """Replace the mirror with one that has no stubs."""
+        self._directories.clear()
+        self._sync([DATA], with_data=True)
+
     def update(self, since: float) -> None:
         """Copy what has changed since a Unix time before the last step."""
         changed, self._raced = {*find_changed(DATA, since, self._excluded), *self._raced}, set()
         self._sync(sorted(changed, reverse=True), with_data=True)
 
     def finish(self, since: float, warmed_at: float) -> None:
-        """Make the last update, while the tasks are paused. The warm-up has ended by the Unix time `warmed_at`."""
+        """Make the last update, while the tasks are paused. Any warm-up has ended by the Unix time `warmed_at`."""
         self.update(since)
         if self._raced:
             raise OSError(errno.EAGAIN, "a process that is not paused deletes files")
@@ -87,8 +100,7 @@ class Mirror:
         for path, mtime_ns in self._copied.items():
             if not warmed_at * 1e9 < mtime_ns <= now_ns:
                 os.utime(_mirrored(path), ns=(now_ns, now_ns))
-        files = (entry for path in self._directories for entry in os.scandir(_mirrored(path)))
-        return sum(entry.is_file(follow_symlinks=False) for entry in files) - len(self._copied)
+        return sum(entry.is_file(follow_symlinks=False) for entry in self._entries()) - len(self._copied)
 
     def reveal(self) -> None:
         """Undo `disguise`."""
@@ -108,6 +120,11 @@ class Mirror:
         """Make the next backup read those files too, since a write through a memory map may not change their ctime."""
         for path in self._touched:
             _renew_ctime(path)
+
+    def _entries(self) -> Iterator[os.DirEntry[str]]:
+        for path in self._directories:
+            with os.scandir(_mirrored(path)) as listing:
+                yield from listing
 
     def _sync(self, pending: list[str], *, with_data: bool) -> None:
         """Mirror the paths, starting with the last, and everything new below them."""

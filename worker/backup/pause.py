@@ -31,6 +31,12 @@ from swarmpy.worker.volume.changes import checkpoint
 from swarmpy.worker.volume.file_copies import DATA
 from swarmpy.worker.volume.mount_syscalls import mount_types
 
+MAX_COPIED_ENTRIES: Final = 500
+MAX_COPIED_BYTES: Final = 32 * 1024 * 1024
+"""The limits up to which a source is copied whole, which costs less than the two runs of restic that stubs need.
+
+Few entries are allowed, because restic stores the metadata of every copy again in each backup.
+"""
 _MAX_CLOCK_STEP_S: Final = 0.5
 _REAP_TIMEOUT_S: Final = 2.0
 _log: Final = structlog.get_logger()
@@ -82,8 +88,9 @@ class PausedBackup:
         clock_offset_s = self._clock.now() - self._clock.monotonic()
         async with self._mirrors() as ask:
             await ask("build")
-            await self._warm_up()
-            warmed_at = self._clock.now()
+            is_small = all(await ask("is_within", MAX_COPIED_ENTRIES, MAX_COPIED_BYTES))
+            await (ask("copy_all") if is_small else self._warm_up())
+            warmed_at = 0.0 if is_small else self._clock.now()
             since, earlier = await self._flush(), since
             await ask("update", earlier)
             async with self._pause() as pids:
@@ -91,14 +98,20 @@ class PausedBackup:
                 await ask("finish", since, warmed_at)
             if self._clock.now() - self._clock.monotonic() < clock_offset_s - _MAX_CLOCK_STEP_S:
                 raise _MirrorError("the clock was set back, which hides changes")
+            if is_small:
+                return await run_all(map(self._save_mirror, self._sources))
             # restic also keeps an incomplete snapshot, so the stubs are first matched in one that is no backup.
             stubs = await ask("disguise", warmed_at)
             parents = await run_all(map(self._match_stubs, self._sources, stubs))
             await ask("reveal")
-            return await run_all(
-                repository.save_directory(DATA, _in_mirror(source), parent_id=parent, hostname=self._hostname)
-                for (source, repository), parent in zip(self._sources.items(), parents, strict=True)
-            )
+            return await run_all(map(self._save_mirror, self._sources, parents))
+
+    async def _save_mirror(self, source: LocalSource, parent_id: str = "") -> str:
+        """Save a mirror as the backup. Without a parent, restic reads every file."""
+        options = () if parent_id else ("--force",)
+        return await self._sources[source].save_directory(
+            DATA, _in_mirror(source), parent_id=parent_id, hostname=self._hostname, options=options
+        )
 
     async def _match_stubs(self, source: LocalSource, stubs: int) -> str:
         """Save a mirror, and return the snapshot's id if restic has taken exactly the stubs from the warm-up."""

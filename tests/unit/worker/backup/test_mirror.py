@@ -104,6 +104,37 @@ def test_the_mirror_has_the_state_at_the_pause(backups):
             release_copies(".")
 
 
+@pytest.mark.slow
+@settings(max_examples=40, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
+@given(st.lists(st.tuples(changes, changes, changes, changes), min_size=1, max_size=2))
+def test_a_whole_copy_has_the_state_at_the_pause_without_a_warm_up(backups):
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        DATA.mkdir()
+        for before, before_copy, after_copy, before_pause in backups:
+            apply(before)
+            tree, since = Mirror(), checkpoint()
+            tree.build()
+            apply(before_copy)
+            tree.copy_all()
+            apply(after_copy)
+            since, earlier = checkpoint(), since
+            tree.update(earlier)
+            apply(before_pause)
+            tree.finish(since, 0.0)
+            assert read(MIRRORED) == read(DATA)
+            release_copies(".")
+
+
+def test_the_size_of_a_mirror_counts_holes_but_not_excluded_files():
+    (DATA / "skipped.log").write_bytes(bytes(5000))
+    for name in ("first", "second"):
+        (DATA / name).touch()
+        os.truncate(DATA / name, 500)
+    tree = Mirror(["*.log"])
+    tree.build()
+    assert [tree.is_within(*limits) for limits in ((2, 1000), (1, 1000), (2, 999))] == [True, False, False]
+
+
 def test_only_changed_files_are_copied_and_unchanged_stubs_stay():
     for name in ("cold", "hot", "skipped.log"):
         (DATA / name).write_text(name)
