@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
 from scripts.bench.dockers import docker_unavailable_reason
-from scripts.bench.feature_timing import containers, data, images, services
+from scripts.bench.feature_timing import containers, data, images, listings, services
 from scripts.bench.feature_timing.harness import Bench, new_bench
 from scripts.bench.report import print_table
 
@@ -30,6 +30,7 @@ GROUPS: Final[Mapping[str, Callable[[Bench], Awaitable[None]]]] = {
     "volumes": data.volumes,
     "backups": data.backups,
     "files": data.files,
+    "volumes-roles": listings.volumes_and_roles,
 }
 
 

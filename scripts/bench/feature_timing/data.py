@@ -48,6 +48,16 @@ async def _finish(client: Client, started: Awaitable[VolumeTransfer]) -> None:
     expect((await client.transfers.wait((await started).id)).error, "")
 
 
+async def wait_for_state_backup(client: Client) -> None:
+    """Wait for the backup of the swarm's state that follows that of a volume, so that it slows down no trial."""
+
+    async def has_followed() -> bool:
+        last = max(await client.backups.list(), key=lambda status: status.backup.ended_at)
+        return not last.volume
+
+    await until(has_followed, what="the swarm's state is backed up")
+
+
 async def _deploy(
     bench: Bench, name: str, service: dict[str, Any], wrapper: Sequence[str | Path] = (), **top_level: object
 ) -> None:
@@ -163,10 +173,14 @@ class _Backups:
         def download(path: str) -> Action:
             return lambda: write_chunks((piece.data async for piece in read(path, download=True)), output)
 
-        edit = partial(run, "cp", "/proc/sys/kernel/random/uuid", data / "version")
+        async def edit() -> None:
+            await wait_for_state_backup(self._client)
+            await run("cp", "/proc/sys/kernel/random/uuid", data / "version")
+
         await self._compare("backup", f"backup run {self._stack}_app", self._back_up, f"backup {data}", before=edit)
         await edit()
         await asyncio.gather(run(*self._restic, "backup", data), self._back_up())
+        await wait_for_state_backup(self._client)
         listed = partial(tree.check_listing, "cat", output)
         await self._compare("backup files", f"backup files {volume}", list_files, "ls latest", after=listed)
         ours, theirs = f"backup download {volume}", f"dump latest:{data}"

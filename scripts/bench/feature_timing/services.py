@@ -87,7 +87,7 @@ async def signed_in(bench: Bench) -> AsyncIterator[Dashboard]:
             yield Dashboard(http, login.headers["Location"].partition("key=")[2])
 
 
-def _api(cli: Command) -> contextlib.closing[DockerApi]:
+def connect(cli: Command) -> contextlib.closing[DockerApi]:
     """Return a connection to the socket of a command of Docker's CLI."""
     return contextlib.closing(DockerApi(Path(cli[-1].removeprefix("unix://"))))
 
@@ -108,7 +108,7 @@ def _until_running(cli: Command, version: str, count: int, action: Action) -> Tr
 
     async def change() -> None:
         await action()
-        with _api(cli) as api:
+        with connect(cli) as api:
             await _poll(partial(has_converged, api))
 
     return Trial(change)
@@ -316,7 +316,7 @@ async def _listings(bench: Bench, dashboard: Dashboard) -> None:
     client, names = bench.ours.node.client, [f"app{number}" for number in range(LISTED)]
     task = {"ContainerSpec": {"Image": IMAGE}, "Placement": {"Constraints": ["node.labels.zone==none"]}}
     for cli in (bench.api_cli, bench.docker.cli):
-        with _api(cli) as api:
+        with connect(cli) as api:
             for name in names:
                 mode = {"Replicated": {"Replicas": LISTED if name == "app0" else 1}}
                 await api.call("POST", "/services/create", {"Name": name, "TaskTemplate": task, "Mode": mode})
