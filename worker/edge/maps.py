@@ -33,7 +33,7 @@ from typing import Final
 from swarmpy.model.networking.route import RouteSpec, TlsMode
 from swarmpy.model.networking.route_options import MAX_COMPRESSED_ROUTES
 from swarmpy.worker.edge.config import MAX_ROUTES, RouteOptions, Site
-from swarmpy.worker.edge.option_maps import has_usual_response_headers, identity_headers, option_entries
+from swarmpy.worker.edge.option_maps import has_usual_response_headers, identity_headers, option_entries, page_entries
 from swarmpy.worker.edge.state import EdgeState, Route, short_digest
 
 Maps = dict[str, dict[str, str]]
@@ -76,6 +76,7 @@ def build_table(state: EdgeState) -> RouteTable:
     route_counts = Counter(route.spec.host for route in valid)
     guarded = {route.spec.host for route in valid if _is_guarded(route.spec) and route_counts[route.spec.host] > 1}
     maps["guards"] = {f"{host}/": "-" for host in guarded}
+    maps["options"] = dict(page_entries(valid))
     http1_hosts = state.http1_hosts
     unusual_hosts = set(route_counts) if state.settings.access_log else guarded | http1_hosts
     for route_id, route in sorted(

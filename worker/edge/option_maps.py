@@ -6,10 +6,13 @@ Each value is in base64url, so that no text can end a command or become an HAPro
 |---|---|
 | `ID/request`, `ID/response` | a line `name:value` for each header; an empty value removes it |
 | `ID/NAME`, for `OWN_RESPONSE_HEADERS` | the value of that response header |
-| `ID/error`, `ID/maintenance` | the page |
-| `ID/error-line` | the error page without line breaks, for the errors that occur after a task was chosen |
+| `page/DIGEST` | a page |
+| `page/DIGEST/line` | that page without line breaks, for the errors that occur after a task was chosen |
 | `ID/auth` | the ID of the auth service's route, the host and the path to request, and the headers to copy |
 | `redirect/ID/HEX` | the status, the length of the prefix if the rest of the path is kept, and the target |
+
+Routes share their pages: the values of `ID/error-page` and `ID/maintenance-page` are the keys of pages, and are not
+encoded. A page's key is longer than those, so it is added before them, and removed after them.
 
 `HEX` is the source path with a slash appended, and then a dot unless it is a prefix. So the longest key that a
 request's path starts with is the right one: for `/a/b`, that is `/a/b/.`, then `/a/b/`, then `/a/`.
@@ -17,6 +20,7 @@ request's path starts with is the right one: for `/a/b`, that is `/a/b/.`, then 
 
 from __future__ import annotations
 
+import hashlib
 import re
 from collections.abc import Iterable, Iterator
 from typing import Final
@@ -46,11 +50,18 @@ def option_entries(route: Route, identity_headers: Iterable[str]) -> dict[str, s
         # oauth2-proxy ignores `X-Forwarded-Host` if `Host` is the same, and some servers reject a host with `_`.
         authority = f"{spec.forward_auth.service.replace('_', '-')}:{spec.forward_auth.port}"
         texts["auth"] = f"{auth.id} {authority} {spec.forward_auth.path} {' '.join(_copied_headers(route))}"
-    values = {name: text.encode() for name, text in texts.items()}
-    values |= {"error": route.error_page, "maintenance": route.maintenance_page or route.error_page}
-    values["error-line"] = as_one_line(route.error_page)
-    entries = {f"{route_id}/{name}": encode(value) for name, value in values.items() if value}
+    entries = {f"{route_id}/{name}": encode(text.encode()) for name, text in texts.items() if text}
+    pages = {"error": route.error_page, "maintenance": route.maintenance_page or route.error_page}
+    entries |= {f"{route_id}/{name}-page": _page_key(page) for name, page in pages.items() if page}
     return entries | dict(_redirect_entries(route_id, spec.redirects))
+
+
+def page_entries(routes: Iterable[Route]) -> Iterator[tuple[str, str]]:
+    """Yield the entries of the routes' pages, once for each page."""
+    for page in {page for route in routes for page in (route.error_page, route.maintenance_page) if page}:
+        yield _page_key(page), encode(page)
+        if line := as_one_line(page):
+            yield f"{_page_key(page)}/line", encode(line)
 
 
 def identity_headers(routes: Iterable[Route]) -> dict[str, list[str]]:
@@ -83,6 +94,10 @@ def as_one_line(page: bytes) -> bytes:
 
     kept = _ELEMENT_WITH_LINES.sub(keep_lines, page.rstrip())
     return _CONTROL_CHARACTERS.sub(b" ", kept if len(kept) <= _MAX_VALUE_BYTES else page)
+
+
+def _page_key(page: bytes) -> str:
+    return f"page/{hashlib.sha256(page).hexdigest()}"
 
 
 def _copied_headers(route: Route) -> list[str]:

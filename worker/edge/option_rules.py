@@ -108,9 +108,10 @@ def _rate_rules() -> Iterator[str]:
 
 def _error_page(status: int) -> str:
     default = encode(f"<html><body>{_DEFAULT_PAGES[status]}</body></html>".encode())
+    key = "var(txn.id),concat(/error-page),map(options.map,-),concat(/line)"
     return (
         f'http-error status {status} content-type "text/html; charset=utf-8" hdr cache-control no-store '
-        f'lf-string "%[var(txn.id),concat(/error-line),map(options.map,{default}),ub64dec]\\n"'
+        f'lf-string "%[{key},map(options.map,{default}),ub64dec]\\n"'
     )
 
 

@@ -73,8 +73,9 @@ end
 
 local options = Map.new("options.map", Map._str)
 
-core.register_action("send_page", {"http-req"}, function(txn, status, key, retry_after_s)
-    local page = options:lookup(txn:get_var("txn.id") .. "/" .. key)
+core.register_action("send_page", {"http-req"}, function(txn, status, kind, retry_after_s)
+    local key = options:lookup(txn:get_var("txn.id") .. "/" .. kind .. "-page")
+    local page = key and options:lookup(key)
     if page then
         local reply = txn:reply({status = tonumber(status), body = txn.sc:ub64dec(page)})
         reply:add_header("content-type", "text/html; charset=utf-8")

@@ -8,6 +8,7 @@ from typing import Final
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from swarmpy.api.v1 import edge_pb2
 from swarmpy.model.base import Model
@@ -103,7 +104,7 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
     return EdgeState(
         settings=settings,
         thumbprint=update.acme_thumbprint,
-        routes=routes,
+        routes=_share_contents(routes),
         certificates=certificates,
         excluded_sources=tuple(update.excluded_sources),
         new_rules=True,
@@ -113,9 +114,25 @@ def apply_update(state: EdgeState, update: edge_pb2.EdgeUpdate) -> EdgeState:
 def load_state(path: Path) -> EdgeState | None:
     """Return the saved state, or None if there is none or it is unreadable."""
     try:
-        return msgspec.msgpack.decode(path.read_bytes(), type=EdgeState)
+        state = msgspec.msgpack.decode(path.read_bytes(), type=EdgeState)
     except FileNotFoundError:
         return None
     except (OSError, msgspec.DecodeError) as error:
         log.error("saved_routes_unreadable", path=str(path), error=str(error))
         return None
+    return replace(state, routes=_share_contents(state.routes))
+
+
+def _share_contents(routes: dict[str, Route]) -> dict[str, Route]:
+    """Return the routes with one copy in memory of each page and htpasswd file. Every route arrives with its own."""
+    pages: dict[bytes, bytes] = {}
+    passwords: dict[str, str] = {}
+    return {
+        address: replace(
+            route,
+            htpasswd=passwords.setdefault(route.htpasswd, route.htpasswd),
+            error_page=pages.setdefault(route.error_page, route.error_page),
+            maintenance_page=pages.setdefault(route.maintenance_page, route.maintenance_page),
+        )
+        for address, route in routes.items()
+    }

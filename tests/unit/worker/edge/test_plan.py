@@ -180,3 +180,13 @@ def test_a_former_primary_is_disabled_even_as_the_last_server():
     current = contents(table, "old")
     assert any(desired_contents(table, lambda _: (), current).servers.values())
     assert not any(desired_contents(table, lambda _: (), current, with_primary={"web"}).servers.values())
+
+
+def with_page(page):
+    routes = (Route(service_id="web", spec=RouteSpec(host, 80, error_page="page"), error_page=page) for host in "abc")
+    return contents(build_table(EdgeState(routes={route.spec.address: route for route in routes})), "a")
+
+
+def test_a_shared_page_is_sent_once_and_exists_while_a_route_refers_to_it():
+    commands = plan_commands(with_page(b"old"), with_page(b"new"), SOURCE)
+    assert [command[0] for command in commands] == ["add"] * 2 + ["set"] * 6 + ["del"] * 2
