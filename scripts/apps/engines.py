@@ -15,6 +15,7 @@ from scripts.bench.developer import USER_PORT
 from scripts.bench.dockers import DockerApi, DockerDaemon
 from scripts.cluster import Node, until
 from swarmpy.deploy.packing.project_volumes import project_volume_name
+from swarmpy.model.spec.rollout import DEFAULT_DEADLINE_S
 from swarmpy.model.spec.service_spec import STACK_LABEL
 
 
@@ -122,7 +123,9 @@ class Swarmpy:
             await project.run("swarmpy", "stack", "deploy", "--resolve-image=always", project.directory.name, pull)
         builds = "build:" in (project.directory / "compose.yaml").read_text()
         options = (["--build"] if builds else []) + (["--prune"] if prune else [])
-        return await project.run("swarmpy", "stack", "deploy", *options, project.directory.name)
+        # A deploy that drops a port on purpose waits for half of the deadline.
+        command = ("swarmpy", "stack", "deploy", *options, project.directory.name)
+        return await project.run(*command, timeout_s=DEFAULT_DEADLINE_S)
 
     async def remove(self, project: Shell, *, volumes: bool = False) -> None:
         await project.run(
