@@ -92,14 +92,13 @@ def _for_member(
 ) -> VolumeTransfer:
     """Return a member's transfer. It has a destination only if the member can stay on its node."""
     old_node_id = next(iter(data_nodes(view, data.source)), "")
-    labels = {key: value for key, value in data.record.mount.labels.items() if "{{" not in value}
     return VolumeTransfer(
         id=transfer_id,
         kind=TransferKind.RESTORE,
         volumes=(data.source,),
         node_id="" if is_lost(view.get(NODES, old_node_id)) else old_node_id,
         old_node_id=old_node_id,
-        backups=(replace(backup, labels=labels, service_id=service.id),),
+        backups=(replace(backup, labels=data.record.fixed_labels, service_id=service.id),),
     )
 
 

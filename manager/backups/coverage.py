@@ -102,7 +102,7 @@ def coverage(view: StoreView) -> dict[str, BackupSubject]:
     for service in sorted(
         (service for service in view.all(SERVICES) if service.spec.backup), key=lambda service: service.name
     ):
-        for volume in _covered_volumes(view, service):
+        for volume in covered_volumes(view, service):
             by_volume.setdefault(volume.id, []).append(volume)
     candidates = [sharing for subjects in by_volume.values() for sharing in _by_copy(_unless_clashing(subjects))]
     volumes = (_barred_if_foreign(view, subject) for subject in _one_for_each_volume(candidates))
@@ -205,9 +205,10 @@ def _longest(keeps_s: Collection[float]) -> float:
     return max(keeps_s) if all(keeps_s) else 0.0  # 0 stands for forever
 
 
-def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubject]:
-    policy = service.spec.backup
-    assert policy is not None
+def covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubject]:
+    """Yield what one service's policy covers, before it is merged with the policies of other services."""
+    if (policy := service.spec.backup) is None:
+        return
     target = find_target(view, policy.target)
     spec, seen = service.effective_spec, set[tuple[str, str]]()
     dumped = {record.source for record in dumped_mounts(spec)} if policy.mode is BackupMode.DUMP else set()
@@ -226,7 +227,7 @@ def _covered_volumes(view: StoreView, service: Service) -> Iterator[BackupSubjec
             service,
             claim,
             _problem(view, policy, target, data) or (_dump_problem(service, dumped, record) if is_dumped else ""),
-            {key: value for key, value in record.mount.labels.items() if "{{" not in value},
+            record.fixed_labels,
             name=data.name,
             source=data.source,
             exclude=data.exclude,

@@ -16,7 +16,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from swarmpy.errors import precondition
-from swarmpy.manager.backups.coverage import coverage
+from swarmpy.manager.backups.coverage import covered_volumes
 from swarmpy.manager.store.tables import BACKUPS, SERVICE_VERSIONS, SERVICES, STAGED_SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -37,7 +37,7 @@ from swarmpy.model.spec.service_spec import (
 )
 from swarmpy.model.states import EndpointMode, MountType, RestartCondition, TaskState, VolumeAffinity
 from swarmpy.model.storage.backup import RestoredBackup
-from swarmpy.model.storage.backup_scope import dumped_mounts
+from swarmpy.model.storage.backup_scope import dumped_mounts, is_copy_of
 from swarmpy.model.storage.dump_commands import dump_commands
 from swarmpy.model.storage.engines import DATABASE_PATHS, is_scratch
 from swarmpy.model.storage.image_volumes import with_image_volumes
@@ -139,8 +139,7 @@ def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now
     service = service or service_to_load(tx, volume, backup)
     if service is None:
         raise precondition("cannot load the dump: the service or its restore command was removed: deploy it again")
-    original, version = service.spec, tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-    assert version is not None, "a service has its current version"
+    original, version = service.spec, _current_version(tx, service)
     if (staged := tx.get(STAGED_SERVICES, staged_id(transfer.deploy_id, service.name))) and staged.desired:
         earlier = staged.desired.spec
         original = earlier if dump_commands(earlier) else replace(earlier, backup=original.backup)
@@ -154,20 +153,25 @@ def create_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now
 
 def create_test_loader(tx: Transaction, transfer: VolumeTransfer, loader_id: str, now: float) -> ServiceSpec:
     """Create the helper service of a restore test, and return the service spec that it was copied from."""
-    service, covered, staged = tx.get(SERVICES, transfer.backups[0].service_id), coverage(tx), {}
+    if (service := tx.get(SERVICES, transfer.backups[0].service_id)) is None:
+        raise precondition("the service was removed")
+    spec, covered, staged = service.spec, list(covered_volumes(tx, service)), {}
     for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-        subject = covered.get(backup.volume)
+        named = (saved for saved in covered if saved.name == backup.volume or is_copy_of(backup.volume, saved.name))
+        subject = next(named, None)
         if subject is None or subject.record is None or subject.is_dumped != backup.point.is_stream:
             raise precondition("the backup settings have changed")
         staged[subject.record.source] = transfer.staging_name(volume)
-    if service is None:
-        raise precondition("the service was removed")
-    spec, version = service.spec, tx.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
-    assert version is not None, "a service has its current version"
     if not transfer.backups[0].point.is_stream:
         spec = with_image_volumes(spec, service.image_volumes, service.id)
-    _create_service(tx, loader_id, restore_test_spec(spec, transfer, staged), version, now)
+    _create_service(tx, loader_id, restore_test_spec(spec, transfer, staged), _current_version(tx, service), now)
     return spec
+
+
+def _current_version(view: StoreView, service: Service) -> ServiceVersion:
+    version = view.get(SERVICE_VERSIONS, version_id(service.id, service.spec_version))
+    assert version is not None, "a service has its current version"
+    return version
 
 
 def _create_service(tx: Transaction, loader_id: str, spec: ServiceSpec, version: ServiceVersion, now: float) -> None:

@@ -53,8 +53,8 @@ class BackupSource:
     async def _stage(self, transfer: VolumeTransfer) -> None:
         await self._stop_loaders(transfer)
         for volume, backup in zip(transfer.volumes, transfer.backups, strict=True):
-            is_renamed = volume != backup.volume and not (transfer.restores_node_data or transfer.deploy_id)
-            if is_renamed and not transfer.lead_id and volume in await self._calls.list_volumes(transfer.node_id):
+            is_new_name = volume != backup.volume and not transfer.replaces_data
+            if is_new_name and volume in await self._calls.list_volumes(transfer.node_id):
                 raise precondition(f"node {transfer.node_name} already has a volume {volume}: choose another name")
             if transfer.is_follower:
                 await self._create_staging(transfer, volume, backup)

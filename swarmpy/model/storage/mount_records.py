@@ -138,6 +138,11 @@ class MountRecord:
     def is_slot_volume(self) -> bool:
         return bool(self.volume) and self.sharing is Sharing.SLOT
 
+    @property
+    def fixed_labels(self) -> dict[str, str]:
+        """The labels that a restore gives the volume. Those with placeholders are left out, since they need a task."""
+        return {key: value for key, value in self.mount.labels.items() if "{{" not in value}
+
     def exemption_for(self, service: ServiceSpec | None, directories: Collection[str] = ()) -> Exemption | None:
         """Return why a replica may start without this mount's data if its node fails; None if it waits for the node.
 

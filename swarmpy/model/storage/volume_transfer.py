@@ -107,6 +107,11 @@ class VolumeTransfer(Model, frozen=True):
         return any(backup.directory or is_copy_of(backup.volume, volume) for volume, backup in pairs)
 
     @property
+    def replaces_data(self) -> bool:
+        """Whether the volumes are known to have data that is to be replaced. If not, their names should be free."""
+        return bool(self.old_node_id) or self.restores_node_data
+
+    @property
     def is_test(self) -> bool:
         return self.kind is TransferKind.TEST
 
