@@ -130,6 +130,8 @@ class StackCopy:
             spec, is_dump = _as_loader(self._main_writer(place)[0]), backups[name].point.is_stream
             if (is_dump or is_database(spec)) and not (is_dump and uses_built_in_commands(spec.backup)):
                 yield f"{spec.name} gets the users and passwords of {source}, since only a built-in dump keeps its own"
+            elif is_dump:
+                yield f"{spec.name} gets no passwords, so a role that the application created cannot log in there"
         if migrations := [service.name for service in self._restarted() if self._migrates(service)]:
             yield f"these jobs and before-update commands run again: {', '.join(migrations)}"
         yield f"besides admins, these have access to {target}: {', '.join(readers(self._view, target)) or 'no one'}"
@@ -183,7 +185,7 @@ class StackCopy:
             )
         return replace(
             backup,
-            labels={key: value for key, value in data.record.mount.labels.items() if "{{" not in value},
+            labels=data.record.fixed_labels,
             service_id=service.id if backup.point.is_stream else "",
             directory=data.source if data.source.startswith("/") else "",
         )

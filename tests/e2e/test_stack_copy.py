@@ -93,6 +93,7 @@ async def test_one_command_gives_staging_an_isolated_copy_with_its_own_password(
             ]
             assert "refused" in await shell(node, "staging_web", "PGPASSWORD=secret-of-notes psql -l || echo refused")
             assert all(f"staging_{name}.replaced" in copied.out for name in ("data", "uploads"))
+            assert "staging_db gets no passwords" in copied.out + copied.err
             assert "staging" not in await shell(node, "notes_web", SITE)
             for before in production:
                 assert [task.id for task in await swarm.live(before[0].service_id)] == [task.id for task in before]
