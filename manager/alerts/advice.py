@@ -333,7 +333,7 @@ def for_task_without_data(
 
     Args:
         node: the node with the data; None if it was removed.
-        restore: how to restore the data; None if it has no backup.
+        restore: how to restore the data; None if it has no backup, and no primary to copy.
         waits: the task does not start without the data.
     """
     abandon_data = remedies.abandon_data_of(_task_name(service, task))
@@ -363,6 +363,8 @@ def for_task_without_data(
     else:
         explain = f"`swarmpy service explain {service.name}`"
         fix = f"let node {node.name}, which has its data ({claim.label}), run it: {explain} shows what prevents that"
+    if abandon_data in commands:
+        return IssueAdvice(found.cause, fix, commands)
     if not waits:
         return IssueAdvice(found.cause, f"{fix}; on any other node it starts without that data", commands)
     fix += f"; to start it without that data instead, a deployer can run {abandon_data.quoted}"

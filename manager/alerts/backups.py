@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import Any
 
@@ -10,14 +10,16 @@ from swarmpy.manager.alerts.advice import IssueAdvice
 from swarmpy.manager.alerts.findings import SWARM, Owner, new_issue
 from swarmpy.manager.alerts.observations import Observations
 from swarmpy.manager.policy import remedies
+from swarmpy.manager.policy.primaries import primary_task
 from swarmpy.manager.store.tables import BACKUP_TARGETS, BACKUPS, SERVICES, Table
 from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.volumes.users import claimed_mount, running_member
 from swarmpy.manager.volumes.written_data import status_of, written_data
 from swarmpy.model.alerts.issues import ClusterIssue, Condition, Remedy, Severity
 from swarmpy.model.storage.backup import BackupStatus, BackupWork, Omission
 from swarmpy.model.storage.backup_target import Ownership
 from swarmpy.model.storage.engines import is_database_path
-from swarmpy.model.storage.mount_records import database_mounts, mounts_of
+from swarmpy.model.storage.mount_records import Sharing, database_mounts, mounts_of
 from swarmpy.model.storage.volume_claim import VolumeClaim
 from swarmpy.model.workload.update_defaults import is_database
 from swarmpy.util.units import human_duration
@@ -86,17 +88,38 @@ def _is_saved(view: StoreView, claim: VolumeClaim) -> bool:
     return (status := status_of(view, claim)) is not None and bool(status.schedule)
 
 
-def restore_advice(view: StoreView, claims: Iterable[VolumeClaim], now: float) -> IssueAdvice | None:
-    """Return advice on restoring a replica's lost data, and on which writes that loses; None without backups."""
+def restore_advice(view: StoreView, claims: Sequence[VolumeClaim], now: float) -> IssueAdvice | None:
+    """Return advice on restoring a replica's lost data, and on which writes that loses; None without backups.
+
+    A standby is restored from its primary instead. Any other member may be, so it gets no restore as a remedy.
+    """
+    if (from_primary := _standby_advice(view, claims)) is not None:
+        return from_primary
     found = (status_of(view, claim) for claim in sorted(claims, key=lambda claim: claim.source))
     statuses = list({status.id: status for status in found if status and status.latest}.values())
     if not statuses:
         return None
     restore = remedies.restore_volumes(status.volume for status in statuses)
+    fix = f"have an admin run {restore.quoted}"
+    if member := running_member(view, claims[0]):
+        fix = f"unless it gets its data from other replicas such as {member}, {fix}"
     if any(status.shrinkage for status in statuses):
-        return IssueAdvice("", f"have an admin run {restore.quoted} with --backup, since the latest backup has shrunk")
-    fix = f"have an admin run {restore.quoted}, which loses the writes since its backup {_age(statuses[0], now)}"
-    return IssueAdvice("", fix, (restore,))
+        return IssueAdvice("", f"{fix} with --backup, since the latest backup has shrunk")
+    fix += f", which loses the writes since its backup {_age(statuses[0], now)}"
+    return IssueAdvice("", fix, () if member else (restore,))
+
+
+def _standby_advice(view: StoreView, claims: Sequence[VolumeClaim]) -> IssueAdvice | None:
+    """Return the advice to start empty, if the claims are a replica's own, and another replica is the primary."""
+    mounts = [claimed_mount(view, claim) for claim in claims]
+    if not mounts or not all(mount and mount.sharing is Sharing.SLOT for mount in mounts):
+        return None
+    for service in view.find(SERVICES, "name", claims[0].service):
+        if (primary := primary_task(view, service.id)) is not None and primary.slot != claims[0].slot:
+            abandon_data = remedies.abandon_data_of(f"{service.name}.{claims[0].slot}")
+            purpose = f"to let it copy the data of the primary, {service.name}.{primary.slot}"
+            return IssueAdvice("", f"a deployer can run {abandon_data.quoted} {purpose}", (abandon_data,))
+    return None
 
 
 def _status_issues(view: StoreView, owner: Owner, status: BackupStatus, now: float) -> Iterator[ClusterIssue]:

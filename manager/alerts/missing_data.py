@@ -51,10 +51,14 @@ def _advice(view: StoreView, replica: str, claims: Sequence[VolumeClaim], now: f
             f"{replica} waits: {causes}", f"wait for the {transfer.kind}: see `swarmpy volume transfers`"
         )
     abandon_data = remedies.abandon_data_of(replica)
-    steps = [
+    steps = list[tuple[str, Remedy | None]]()
+    for text, remedy in (
         *_steps(view, claims, now),
         (f"to start without that data, a deployer can run {abandon_data.quoted}", abandon_data),
-    ]
+    ):
+        steps.append((text, remedy))
+        if remedy == abandon_data:  # for a standby, this comes before the steps that would give it outdated data
+            break
     fix = "; or ".join(text for text, _ in steps)
     return IssueAdvice(f"{replica} waits: {causes}", fix, tuple(remedy for _, remedy in steps if remedy is not None))
 

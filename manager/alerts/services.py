@@ -35,6 +35,7 @@ from swarmpy.model.storage.services.first_start import half_initialized_tasks
 from swarmpy.model.workload.absence import TaskFate
 from swarmpy.model.workload.failures import is_crash, recent_failures
 from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.members import member_names
 from swarmpy.model.workload.primary import describe_missing_primary, find_primary, has_primary_check, lacks_primary
 from swarmpy.model.workload.rollout_progress import awaited_action, awaits_hook
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutRequest
@@ -122,12 +123,13 @@ def _check_replicas(observed: Observations, service: Service, waits: Sequence[Ta
 
 
 def _check_primary(view: StoreView, service: Service, tasks: Collection[Task], now: float) -> Finding | None:
-    """Return the issue of a service whose tasks run, but that has no primary, or one that is not ready."""
+    """Return the issue of a service whose tasks run, but that has no primary, one that is not ready, or several."""
     nodes = partial(view.get, NODES)
     running = [task for task in tasks if task.is_wanted and task.state is TaskState.RUNNING]
     running = [task for task in running if is_reachable(nodes(task.node_id))]
     if not any(service.was_proven or now - task.created_at >= STARTUP_GRACE_S for task in running):
         return None
+    severity = Severity.CRITICAL
     if lacks_primary(service, tasks, nodes):
         summary, cause = "has no primary", describe_missing_primary(running)
     elif (primary := find_primary(tasks, nodes)) is not None and not primary.ready:
@@ -135,11 +137,17 @@ def _check_primary(view: StoreView, service: Service, tasks: Collection[Task], n
             "has a primary that is not ready",
             f"{service.name}.{primary.slot}: {primary.readiness_problem}",
         )
+    elif primary is not None and (rivals := _rivals(primary, running)):
+        summary, severity = "has more than one primary", Severity.WARNING  # a check that times out keeps its claim
+        cause = f"{service.name}.{primary.slot} gets the traffic, but the role is also claimed by "
+        cause += member_names(service.name, rivals)
     else:
         return None
-    return new_issue(
-        Condition.REPLICAS_MISSING, service, summary, advice.for_primary(service, cause), Severity.CRITICAL
-    )
+    return new_issue(Condition.REPLICAS_MISSING, service, summary, advice.for_primary(service, cause), severity)
+
+
+def _rivals(primary: Task, running: Collection[Task]) -> list[int]:
+    return sorted(task.slot for task in running if task.claims_primary and task.ready and task.id != primary.id)
 
 
 def _check_health_checks(service: Service, tasks: Collection[Task], down: Mapping[str, Node]) -> Iterator[Finding]:

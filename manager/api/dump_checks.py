@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import pairwise, takewhile
 from typing import Final
 
 from swarmpy.errors import precondition
-from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.policy.history import kept_versions
 from swarmpy.manager.policy.restore_points import stack_deploys
 from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_users import DataUsers
 from swarmpy.manager.volumes.transfers.claims import affected_claims
+from swarmpy.manager.volumes.users import is_lost
+from swarmpy.manager.volumes.written_data import written_data
 from swarmpy.model.deploys.history import VersionOutcome
 from swarmpy.model.deploys.stack_deploy import StackDeploy
 from swarmpy.model.storage.backup import RestoredBackup
@@ -43,14 +45,44 @@ def check_dumps_are_complete(view: StoreView, transfer: VolumeTransfer) -> None:
 def _check_move(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     """A move's update succeeds with an empty database, so this check must outlast it."""
     moves = (new for new, old in pairwise(kept_versions(view, service)) if moves_as_dump(old.spec, new.spec))
-    runs = (deploy.run for deploy in stack_deploys(view, service.stack) if deploy.run)
-    is_before_move = any(backup.point.created_at < move.created_at for move in moves)
-    if is_before_move and not any(backup.point.id in run.complete_dumps for run in runs):
+    if (move := next(moves, None)) is None:
+        return
+    deploys = stack_deploys(view, service.stack)
+    moving = (deploy for deploy in deploys if _has_written(deploy, service.name, move.number))
+    own_dump = _complete_dump(service, moving)
+    if own_dump is not None and own_dump.point.id == backup.point.id:
+        return
+    short_id = backup.point.short_id
+    if backup.point.created_at < move.created_at:
+        if not any(deploy.run and backup.point.id in deploy.run.complete_dumps for deploy in deploys):
+            raise precondition(
+                f"backup {short_id} may lack the last writes from before {service.name} got other volumes. To keep all "
+                f"data, stop its clients, deploy only {service.name} with its earlier volumes and then with the new "
+                f"ones, and repeat this command. To load that backup anyway, add --backup {short_id}"
+            )
+    elif not _is_filled_since(view, service, move.created_at):  # only the user knows whether it is meant to start empty
+        fix = "find it with `swarmpy backup ls`, and name it with --backup"
+        if own_dump is not None:
+            fix = f"run `swarmpy volume restore --backup {own_dump.point.short_id} {own_dump.volume}`"
         raise precondition(
-            f"backup {backup.point.short_id} may lack the last writes from before {service.name} got other volumes. To "
-            f"keep all data, stop its clients, deploy only {service.name} with its earlier volumes and then with the "
-            f"new ones, and repeat this command. To load that backup anyway, add --backup {backup.point.short_id}"
+            f"backup {short_id} was made after {service.name} got other volumes, into which nothing has been restored. "
+            f"To load the dump from before that change, {fix}. To load this later backup, add --backup {short_id}"
         )
+
+
+def _complete_dump(service: Service, deploys: Iterable[StackDeploy]) -> RestoredBackup | None:
+    """Return the dump with all of a service's writes that one of the deploys has made, if any."""
+    for run in (deploy.run for deploy in deploys if deploy.run):
+        for dump in run.restore_point.backups if run.restore_point else ():
+            if dump.service_id == service.id and dump.point.id in run.complete_dumps:
+                return dump
+    return None
+
+
+def _is_filled_since(view: StoreView, service: Service, since: float) -> bool:
+    """Return whether a node reports that a transfer has filled one of the service's volumes since a Unix time."""
+    copies = (data.claim.copy for data in written_data(view, service))
+    return any(copy and copy.transfer_id and copy.created_at >= since for copy in copies)
 
 
 def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:

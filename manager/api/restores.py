@@ -34,6 +34,7 @@ from swarmpy.manager.volumes import transitions
 from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.transfers.claims import affected_claims, affected_users
 from swarmpy.manager.volumes.transfers.destinations import Destinations
+from swarmpy.manager.volumes.users import is_lost
 from swarmpy.model import features
 from swarmpy.model.cluster.node import Capability
 from swarmpy.model.deploys.stack_deploy import StackDeploy
@@ -256,7 +257,7 @@ class RestoresServicer(restores_pb2_grpc.RestoresServicer):
                 return await self._calls.list_volumes(node_id)
 
         nodes = (node for node in view.all(NODES) if Capability.CONTAINER in node.description.capabilities)
-        node_ids = [node.id for node in nodes if not lost_data.is_lost(node)]
+        node_ids = [node.id for node in nodes if not is_lost(node)]
         return dict(zip(node_ids, await run_all(map(list_volumes, node_ids)), strict=True))
 
 

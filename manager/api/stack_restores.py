@@ -13,7 +13,6 @@ from swarmpy.manager.api.dependents import format_names
 from swarmpy.manager.api.deploy_records import latest_deploy
 from swarmpy.manager.api.removed_services import check_removed_services
 from swarmpy.manager.api.restorable import check_restorable
-from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.deploys.ordering import begin_deploy, supersede_running
 from swarmpy.manager.policy.history import kept_versions, spec_to_restore
 from swarmpy.manager.policy.restore_points import latest_point, stack_deploys
@@ -25,6 +24,7 @@ from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.data_users import DataUsers, stack_services
 from swarmpy.manager.volumes.transfers import requests
 from swarmpy.manager.volumes.transfers.claims import affected_users
+from swarmpy.manager.volumes.users import is_lost
 from swarmpy.model.deploys.deploy_run import DeployPhase, DeployRun, DesiredService, StagedService, staged_id
 from swarmpy.model.deploys.restrictions import keep_restrictions
 from swarmpy.model.deploys.stack_deploy import DeployedService, DeployTicket, StackDeploy

@@ -14,11 +14,10 @@ from msgspec.structs import replace
 
 from swarmpy.errors import precondition
 from swarmpy.manager.backups import loader, restores
-from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.store.tables import BACKUPS, NODES, SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.transfers.destinations import Destinations
-from swarmpy.manager.volumes.users import data_nodes
+from swarmpy.manager.volumes.users import data_nodes, is_lost
 from swarmpy.manager.volumes.written_data import WrittenData, written_data
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.storage.backup import RestoredBackup

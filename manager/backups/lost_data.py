@@ -14,26 +14,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from swarmpy.manager.store.tables import NODES, SERVICES, TASKS
+from swarmpy.manager.store.tables import NODES, SERVICES
 from swarmpy.manager.store.view import StoreView
 from swarmpy.manager.volumes.location import claims_by
-from swarmpy.manager.volumes.users import active_transfer
+from swarmpy.manager.volumes.users import active_transfer, is_lost, running_member
 from swarmpy.manager.volumes.written_data import cluster_status, data_in_use, status_of, written_data
-from swarmpy.model.cluster.node import Node, is_reachable
-from swarmpy.model.states import TaskState, VolumeAffinity
+from swarmpy.model.cluster.node import Node
+from swarmpy.model.states import VolumeAffinity
 from swarmpy.model.storage.backup import LostData
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
-from swarmpy.model.workload.members import has_members
 
 JOIN_TIMEOUT_S: Final = 30.0
 
 Inventory = Mapping[str, Mapping[str, float]]
 """For each node's id, the Unix time at which each of its local volumes was created."""
-
-
-def is_lost(node: Node | None) -> bool:
-    """Return whether a node is removed or down, or has no boot id because it has not connected since a restore."""
-    return not is_reachable(node) or not node.boot_id
 
 
 def is_joining(node: Node, now: float) -> bool:
@@ -59,7 +53,7 @@ def find_lost_data(view: StoreView, inventory: Inventory) -> list[LostData]:
     for claim in claims.values():
         host = hosts.get(claim.node_id) if claim.is_directory else _host_with(view, claim, inventory)
         status = status_of(view, claim)
-        member = _running_member(view, claim) if status is not None and status.latest and host is None else ""
+        member = running_member(view, claim) if status is not None and status.latest and host is None else ""
         found.append(
             LostData(
                 source=claim.source,
@@ -85,16 +79,6 @@ def _with_cluster_dump(view: StoreView, loss: LostData, found: Sequence[LostData
     members = {data.source for data in written_data(view, service) if data.name == status.volume}
     is_gone = loss.source in members and members <= {other.source for other in found if not other.node_id}
     return replace(loss, has_backups=True, backup=status.volume) if is_gone else loss
-
-
-def _running_member(view: StoreView, claim: VolumeClaim) -> str:
-    """Return a running replica that may be in one cluster with a claim's replica, such as `db.2`; empty if none is."""
-    services = (service for service in view.find(SERVICES, "name", claim.service) if has_members(service.spec))
-    tasks = (task for service in services for task in view.find(TASKS, "service_id", service.id))
-    slots = {
-        task.slot for task in tasks if task.state is TaskState.RUNNING and not is_lost(view.get(NODES, task.node_id))
-    }
-    return next((f"{claim.service}.{slot}" for slot in sorted(slots - {claim.slot})), "")
 
 
 def _host_with(view: StoreView, claim: VolumeClaim, inventory: Inventory) -> Node | None:

@@ -10,7 +10,6 @@ from msgspec.structs import replace
 from swarmpy.errors import precondition
 from swarmpy.manager.backups import loader
 from swarmpy.manager.backups.coverage import BackupSubject, coverage
-from swarmpy.manager.backups.lost_data import is_lost
 from swarmpy.manager.store.tables import BACKUPS, NODES, VOLUME_TRANSFERS
 from swarmpy.manager.store.transaction import Transaction
 from swarmpy.manager.store.view import StoreView
@@ -18,7 +17,14 @@ from swarmpy.manager.volumes.companions import party
 from swarmpy.manager.volumes.location import claims_by, locate
 from swarmpy.manager.volumes.transfers import claims, requests
 from swarmpy.manager.volumes.transitions import hand_over
-from swarmpy.manager.volumes.users import active_transfer, claimed_mount, current_claims, data_nodes, only_copies
+from swarmpy.manager.volumes.users import (
+    active_transfer,
+    claimed_mount,
+    current_claims,
+    data_nodes,
+    is_lost,
+    only_copies,
+)
 from swarmpy.model.cluster.node import Node
 from swarmpy.model.states import Availability
 from swarmpy.model.storage.backup import LostData, RestoredBackup

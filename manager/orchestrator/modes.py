@@ -13,6 +13,7 @@ from swarmpy.model.cluster.constraints import get_node_value, spread_key
 from swarmpy.model.placement.desired_slots import HELD, LEFT, DesiredSlot, DesiredSlotState, desired_state_for_node
 from swarmpy.model.states import ModeKind, RunState, TaskState
 from swarmpy.model.workload.job import Run
+from swarmpy.model.workload.primary import find_primary
 from swarmpy.model.workload.service import Service
 from swarmpy.model.workload.slot_id import SlotId
 from swarmpy.model.workload.task import Task
@@ -50,7 +51,7 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
 
     Slots without a running task go first. Next are those on silent nodes, those whose task is not working yet, and
     those that must leave their node anyway. Slots are chosen so that the rest stay spread over the placement
-    preferences and the nodes; ties remove the highest slot.
+    preferences and the nodes; ties remove the highest slot. A primary goes last.
 
     A service whose tasks wait for their volume data keeps its lowest slots instead. Those slots have had their data
     the longest, and a slot finds its data by its number.
@@ -83,6 +84,8 @@ def _slots_to_remove(context: ServiceContext, slots: Slots, used: Sequence[SlotI
             groups = silent if context.nodes.is_on_silent_node(runs[-1]) else staying if is_working else unready
             groups[slot] = (*(get_node_value(key, node) or "" for key in labels), "" if volumes else node.id)
     best_first = [*_interleave(staying), *leaving, *_interleave(unready), *_interleave(silent), *idle]
+    if (primary := find_primary(context.tasks(), context.nodes.get)) is not None:
+        best_first.sort(key=lambda slot: slot != primary.slot_id)
     return list(reversed(best_first))[:excess]
 
 

@@ -17,6 +17,7 @@ from swarmpy.model.storage.mount_records import MountRecord, Origin, Sharing, mo
 from swarmpy.model.storage.volume_claim import DataState, VolumeClaim
 from swarmpy.model.storage.volume_transfer import VolumeTransfer
 from swarmpy.model.workload.hook import owner_name
+from swarmpy.model.workload.members import has_members
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
 
@@ -100,6 +101,21 @@ def claim_users(view: StoreView, claim: VolumeClaim) -> Iterator[VolumeUser]:
 
 def is_away(view: StoreView, node_id: str) -> bool:
     return not is_reachable(view.get(NODES, node_id))
+
+
+def is_lost(node: Node | None) -> bool:
+    """Return whether a node is removed or down, or has no boot id because it has not connected since a restore."""
+    return not is_reachable(node) or not node.boot_id
+
+
+def running_member(view: StoreView, claim: VolumeClaim) -> str:
+    """Return a running replica that may be in one cluster with a claim's replica, such as `db.2`; empty if none is."""
+    services = (service for service in view.find(SERVICES, "name", claim.service) if has_members(service.spec))
+    tasks = (task for service in services for task in view.find(TASKS, "service_id", service.id))
+    slots = {
+        task.slot for task in tasks if task.state is TaskState.RUNNING and not is_lost(view.get(NODES, task.node_id))
+    }
+    return next((f"{claim.service}.{slot}" for slot in sorted(slots - {claim.slot})), "")
 
 
 def require_stopped(view: StoreView, volumes: Collection[str], node_id: str) -> None:

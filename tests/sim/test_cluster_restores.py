@@ -18,7 +18,7 @@ from swarmpy.model.workload.update_defaults import safe_update_policy
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB, image
 from tests.sim.production.stack_releases import service
 from tests.sim.production.terminal import run_command
-from tests.sim.test_backups import DUMP, BackupWorld
+from tests.sim.test_backups import BY_HAND, DUMP, BackupWorld
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
 from tests.sim.test_updates import SUCCEEDED, deployed, planned_dump, ready_made, wiki, with_container
@@ -195,6 +195,29 @@ async def test_a_lost_member_gets_another_node_if_there_is_one(world):
         await world.restore(QUORUM)
 
 
+@pytest.mark.parametrize("policy", [DUMP, BY_HAND], ids=["dump", "files"])
+@scenario
+async def test_the_alert_of_a_lost_standby_offers_only_to_let_it_copy_the_primary(world, policy):
+    await world.make_cluster()
+    await world.change(QUORUM, backup=policy)
+    await world.run(QUORUM)
+    await world.lose(world.members()[0].node)
+    await world.cluster.wait(120)
+    (issue,) = (one for one in await world.cluster.issues() if one.name == QUORUM and "abandon-data" in one.fix)
+    assert f"copy the data of the primary, {QUORUM}.2" in issue.fix and "volume" not in issue.fix.partition(";")[2]
+    assert [remedy.command for remedy in issue.remedies] == [("service", "abandon-data", f"{QUORUM}.1")]
+
+
+@scenario
+async def test_the_alert_of_a_lost_member_has_no_button_for_a_restore_while_others_run(world):
+    await world.back_up(BY_HAND, QUORUM)
+    await world.lose(world.members()[0].node)
+    await world.cluster.wait(120)
+    (issue,) = (one for one in await world.cluster.issues() if one.name == QUORUM and "abandon-data" in one.fix)
+    assert f"unless it gets its data from other replicas such as {QUORUM}.2" in issue.fix
+    assert [remedy.command[1] for remedy in issue.remedies] == ["abandon-data"]
+
+
 @scenario
 async def test_a_cluster_that_has_lost_all_members_is_restored_once(world):
     await world.make_cluster(max_replicas=0)
@@ -265,6 +288,28 @@ async def test_a_move_restores_only_the_dump_of_its_own_deploy(world, skip_backu
 
 
 @scenario
+async def test_a_dump_of_the_still_empty_database_is_not_restored_in_place_of_the_moved_data(world):
+    world.cluster.start_client(world.check_primaries())
+    app = await deployed(world, service("db", 1, volume="db", backup=DUMP))
+    members = service("db", 2, volume="db-{{.Task.Slot}}", backup=DUMP, mode=ServiceMode(replicas=3))
+    members = with_container(members, primary=PRIMARY_CHECK)
+    await world.run("app_db")
+    # The last move returns to the members' earlier volumes, which the first restore has filled.
+    for moved in (members, service("db", 3, volume="db", backup=DUMP), members):
+        assert (await app.deploy(moved)).result is SUCCEEDED
+        await world.cluster.wait(30)
+        await world.run("app_db")
+        complete, empty = world.target.points["app_db"][-2:]
+        with pytest.raises(SwarmError, match=f"restore --backup {complete.short_id} app_db.*--backup {empty.short_id}"):
+            await world.restore("app_db")
+        await world.restore("app_db", backup=complete.id)
+        await world.until(lambda: not world.cluster.transfers())
+    await world.run("app_db")
+    await world.restore("app_db")
+    world.allow_stopping_all_members()
+
+
+@scenario
 async def test_a_move_back_to_an_earlier_volume_needs_stopped_clients(world):
     await world.make_cluster()
     for name in (WEB, DATABASE):
@@ -287,6 +332,21 @@ async def test_a_move_back_to_an_earlier_volume_needs_stopped_clients(world):
     await world.reshape(DATABASE, DATA, 1)
     assert [member.volumes[0] for member in world.members(DATABASE)] == [DATA]
     world.allow_stopping_all_members()
+
+
+@scenario
+async def test_scaling_down_keeps_the_primary_or_is_refused(world):
+    await world.make_cluster()
+    with pytest.raises(SwarmError, match=f"would remove its primary, {QUORUM}.2.*hand the role to {QUORUM}.1"):
+        await world.change(QUORUM, mode=ServiceMode(replicas=1))
+    await world.change(QUORUM, mode=ServiceMode(replicas=2))
+
+    world.leader = 3
+    cache = with_container(service("cache", 1, mode=ServiceMode(replicas=3)), primary=PRIMARY_CHECK)
+    await deployed(world, cache)
+    await world.change("app_cache", mode=ServiceMode(replicas=1))
+    await world.cluster.wait(10)
+    assert [member.slot for member in world.members("app_cache")] == [3]
 
 
 @scenario

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from swarmpy.errors import Problem
 from swarmpy.model.networking.endpoints import PublishMode
 from swarmpy.model.spec.service_spec import ServiceSpec
-from swarmpy.model.states import ModeKind, enum_name
+from swarmpy.model.states import EndpointMode, ModeKind, enum_name
 
 
 def check_primary(spec: ServiceSpec) -> Iterator[Problem]:
@@ -35,6 +35,9 @@ def _conflicts(spec: ServiceSpec) -> Iterator[tuple[str, str, str]]:
     if policy.has_limits:
         path = "release.max_error_ratio" if policy.max_error_ratio else "release.max_latency_s"
         yield path, "this limit compares the traffic of old and new tasks", "remove it"
+    if spec.endpoint.mode is EndpointMode.DNSRR:
+        problem = "dnsrr lets clients keep the address of a former primary"
+        yield "endpoint.mode", problem, f"use the mode vip; tasks.{spec.name} still resolves to all replicas"
     for number, port in enumerate(spec.endpoint.ports):
         if port.mode is PublishMode.HOST:
             yield f"endpoint.ports[{number}].mode", "a host-mode port leads to every task", "use ingress mode"

@@ -3,7 +3,7 @@
 77. Only one task gets traffic: the one that has claimed the role last. Neither a check that times out nor a claim from
     before a network cut changes that.
 78. A missing or unready primary is a critical issue. Updates and reboots take the primary last, and an update
-    waits while there is none.
+    waits while there is none. A second primary is a warning.
 79. The service's dump is made in the primary, and its restore replaces every member.
 """
 
@@ -119,6 +119,9 @@ class Primaries(FailingChecks):
         await self._expect_traffic(standby, for_s=self.rng.choice([1, 60]))
         worker.is_reachable = True
         await self._expect_traffic(standby, for_s=10)
+        if fault == "hang":
+            summaries = [issue.summary for issue in await self.cluster.issues()]
+            assert any("more than one primary" in text for text in summaries), f"rule 78: the issues are {summaries}"
         self._observer.leaders = {standby.id}
 
     @operation(2)

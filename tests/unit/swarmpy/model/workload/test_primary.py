@@ -19,7 +19,7 @@ from swarmpy.model.spec.service_spec import (
     ServiceSpec,
     TaskSpec,
 )
-from swarmpy.model.states import ModeKind, NodeState, TaskState
+from swarmpy.model.states import EndpointMode, ModeKind, NodeState, TaskState
 from swarmpy.model.validate import validate_service
 from swarmpy.model.workload.primary import find_primary, lacks_primary, rank_claim
 from swarmpy.model.workload.service import Service
@@ -73,6 +73,7 @@ def test_a_service_lacks_no_primary_without_replicas_or_while_tasks_without_the_
         ({"release": RolloutPolicy(canary_tasks=1)}, "release.canary_tasks"),
         ({"release": RolloutPolicy(max_latency_s=1)}, "release.max_latency_s"),
         ({"endpoint": EndpointSpec(ports=(PortSpec(80, 80, mode=PublishMode.HOST),))}, "endpoint.ports[0].mode"),
+        ({"endpoint": EndpointSpec(mode=EndpointMode.DNSRR)}, "endpoint.mode"),
     ],
 )
 def test_settings_that_need_traffic_for_several_tasks_are_refused(fields, path: str) -> None:
