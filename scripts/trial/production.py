@@ -98,8 +98,9 @@ class Production(Deployment):
         """Deploy the stack `pg`, with an image that has been built already."""
         override = self.hosts.root / "pg.yaml"
         override.write_text(f"services:\n  db:\n    build: !reset null\n    image: {imitations.CLUSTER_IMAGE}\n")
+        self.has_cluster = True  # first, so that a failed deploy leaves its logs too
         await self._deploy_stack("pg", {}, imitations.CLUSTER / "compose.yaml", override)
-        self.has_cluster = True
+        await self.wait_until_healthy(with_load=False)
         await self.patroni_sql("CREATE TABLE ledger (key text PRIMARY KEY)")
         await self._expect_empty_starts(CLUSTER)
 
@@ -216,6 +217,8 @@ class Production(Deployment):
                 raise TrialError(f"{name} has {ready} of {_REPLICAS[name]} ready tasks")
             if name in _REPLICAS and service.update_status.state in (UpdateState.UPDATING, UpdateState.PAUSED):
                 raise TrialError(f"the update of {name} has not finished: {service.update_status.message}")
+        if self.has_cluster:
+            await self.primary(CLUSTER)
 
     def _unsteady_clients(self, since_s: float) -> dict[str, str]:
         unsteady = accounting.unsteady_clients(self.operations(), since_s)
@@ -236,8 +239,9 @@ class Production(Deployment):
     async def save_logs(self) -> None:
         """Copy the hosts' logs, and whatever the swarm can report about its services."""
         self.copy_host_logs()
-        await self.cli("service", "ps", "--no-trunc", *_REPLICAS, check=False)
+        services = [service for service in _REPLICAS if self.has_cluster or service != CLUSTER]
+        await self.cli("service", "ps", "--no-trunc", *services, check=False)
         await self.cli("alert", "issues", check=False)
-        for service in _REPLICAS:
+        for service in services:
             logs = await self.cli("service", "logs", "--timestamps", service, check=False, quiet=True)
             (self.output / f"{service}.log").write_text(logs.out + logs.err)
