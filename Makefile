@@ -124,7 +124,7 @@ apps: $(STAMP) ## As root, compare real applications under Compose and swarmpy (
 	@$(BIN)/python -m scripts.apps $(PROJECTS) --events $(EVENTS) --sides $(SIDES) $(if $(COMMIT),--commit $(COMMIT)) \
 		$(if $(filter-out 0,$(KEEP)),--keep) $(if $(PART),--part $(PART)) --cases $(CASES) $(if $(MINUTES),--minutes $(MINUTES))
 
-qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild apps benchmarks")
+qualify: $(STAMP) ## As root, qualify this commit for a release (MINUTES=90, SEED=7, STAGES="upgrade soak events rebuild apps benchmarks figures")
 	@$(BIN)/python -m scripts.qualify $(STAGES) $(if $(MINUTES),--minutes $(MINUTES)) $(if $(SEED),--seed $(SEED)) \
 		$(if $(ARCHIVE),--archive $(ARCHIVE)) $(if $(LAST_ARCHIVE),--last-archive $(LAST_ARCHIVE))
 

@@ -15,26 +15,29 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+import traceback
+from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from scripts.apps.comparison import SIDES, Comparison, require_machine
 from scripts.cluster import ROOT
 from scripts.cluster.sandbox import isolated_run
-from scripts.qualify import archives, figures, published
-from scripts.qualify.benchmarks import missing_peers, run_benchmarks
+from scripts.qualify import archives, benchmarks, figures, published
 from scripts.qualify.hosts import InstalledHosts
+from scripts.qualify.programs import benchmark_problems
 from scripts.qualify.rebuild import rebuild
-from scripts.qualify.report import STAGES, Outcome, Report, events_outcome, soak_outcome
+from scripts.qualify.report import STAGES, Outcome, Report, combined_markdown, events_outcome, soak_outcome
 from scripts.qualify.soak import soak
 from scripts.qualify.upgrade import last_release_stacks, upgrade
 from scripts.trial import images, imitations
 from scripts.trial.__main__ import EXIT_INTERRUPTED, require_programs
-from scripts.trial.deployment import TrialError
 from scripts.trial.events import EVENTS
+from scripts.trial.production import Production
 from scripts.trial.runner import run_events, running_production
-from swarmpy.errors import SwarmError
 from swarmpy.provision.archive import ReleaseArchive
 from tests.support.installations import install_release
 
@@ -45,6 +48,7 @@ _PACKAGES: Final = {
     "rebuild": {"busybox": "busybox-static", "curl": "curl", "ssh": "openssh-client", "sshd": "openssh-server"},
 }
 """The Debian package of each program that a stage needs in addition to the trial's."""
+_REPORT: Final = "report.md"
 _MACHINE_LOCK: Final = Path("/run/lock/swarmpy-qualify")
 
 
@@ -53,78 +57,92 @@ def main() -> int:
     args = _parse_args()
     stages = [stage for stage in STAGES if stage in args.stages or not args.stages]
     _check_machine(stages)
-    output = ROOT / "build" / "qualify" / f"seed-{args.seed}"
-    output.mkdir(parents=True, exist_ok=True)
     report, status = Report(_describe_commit(), args.seed, stages), 0
-    with _exclusive(output):
-        print(f"Qualifying {report.commit} with seed {args.seed}; the logs go to {output}.", flush=True)
-        signal.signal(signal.SIGTERM, signal.default_int_handler)
-        try:
-            with isolated_run():
-                _run(args, report, output)
-        except (KeyboardInterrupt, asyncio.CancelledError):
-            status = EXIT_INTERRUPTED
-        except (TrialError, SwarmError, TimeoutError) as error:
-            report.add_failure(str(error))
-        finally:
-            (output / "report.md").write_text(report.markdown())
-            published.record(published.run_of(report, time.time()))
-            print(f"\n{report.markdown()}\nThe report, the commands and the logs are in {output}.")
+    runs = ROOT / "build" / "qualify" / report.commit.replace(" ", "-")
+    (output := runs / f"{time.strftime('%Y%m%d-%H%M%S', time.gmtime())}-seed-{args.seed}").mkdir(parents=True)
+    print(f"Qualifying {report.commit} with seed {args.seed}; the logs go to {output}.", flush=True)
+    try:
+        run_stages(report, partial(_run_next, args, report, output))
+    except (KeyboardInterrupt, asyncio.CancelledError):
+        status = EXIT_INTERRUPTED
+    _save(report, output)
+    print(f"\n{report.markdown()}\nThe logs are in {output}, and all runs on this commit in {runs / _REPORT}.")
     return status or int(bool(report.failures()))
 
 
-def _run(args: argparse.Namespace, report: Report, output: Path) -> None:
-    if {"archive", *_CLUSTER_STAGES}.intersection(report.stages):
-        with _machine(fcntl.LOCK_SH):
-            new = archives.candidate(_git("rev-parse", "HEAD"), args.archive)
+def run_stages(report: Report, run_next: Callable[[], None]) -> None:
+    """Call `run_next` until every stage has an outcome. An error fails the stage that was running, and no other."""
+    while remaining := report.remaining():
+        report.running = remaining[0]
+        try:
+            run_next()
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            report.add_failure("was interrupted")
+            raise
+        except Exception as error:  # noqa: BLE001  # a stage's boundary: the later stages must still run
+            traceback.print_exc()
+            report.add_failure(f"{type(error).__name__}: {error}")
+
+
+def _run_next(args: argparse.Namespace, report: Report, output: Path) -> None:
+    """Run the next stage. If it needs a swarm, the later ones that do continue on that swarm."""
+    stage = report.running
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # an earlier stage's event loop has reset it
+    with _machine(fcntl.LOCK_EX if stage in ("benchmarks", "figures") else fcntl.LOCK_SH), isolated_run():
+        if stage == "apps":
+            comparison = Comparison(output / stage, sides=SIDES)
+            comparison.run()
+            verdict = comparison.verdict()
+            report.outcomes[stage] = Outcome(verdict.table, verdict.failures)
+        elif stage == "benchmarks":
+            report.outcomes[stage] = benchmarks.run_benchmarks()
+        elif stage == "figures":
+            report.outcomes[stage] = figures.measure_figures(output)
+        else:
+            new = archives.candidate(report.commit.split()[0], args.archive)
             report.archive = f"{new.manifest.file_name}, SHA-256 {new.sha256}"
-            report.outcomes["archive"] = Outcome()
-            if _CLUSTER_STAGES.intersection(report.stages):
-                first = archives.last_release(args.last_archive) if "upgrade" in report.stages else new
+            report.outcomes["archive"] = Outcome(report.archive)
+            if stage in _CLUSTER_STAGES:
+                first = archives.last_release(args.last_archive) if stage == "upgrade" else new
                 images.base_layer()
                 imitations.build_all()
                 asyncio.run(_run_cluster(report, first, new, args.minutes, output))
-    if "apps" in report.stages:
-        with _machine(fcntl.LOCK_SH):
-            comparison = Comparison(output / "apps", sides=SIDES)
-            comparison.run()
-            verdict = comparison.verdict()
-            report.outcomes["apps"] = Outcome(verdict.table, verdict.failures)
-    if "benchmarks" in report.stages:
-        with _machine(fcntl.LOCK_EX):
-            report.outcomes["benchmarks"] = run_benchmarks(output)
+    _save(report, output)
 
 
 async def _run_cluster(
     report: Report, first: ReleaseArchive, new: ReleaseArchive, minutes: float, output: Path
 ) -> None:
-    """Run the cluster's stages on one swarm that starts on `first`. A broken rule does not stop the later stages."""
+    """Run the cluster's stages on one swarm that starts on `first`, until one fails and may have damaged it."""
     task = asyncio.current_task()
     assert task is not None, "a coroutine runs in a task"
     asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     install_release(new.path, laptop := Path(tempfile.mkdtemp()))
     cli = laptop / "current/bin/swarmpy"
 
-    def finish(stage: str, outcome: Outcome) -> None:
-        report.outcomes[stage] = outcome
-        print(f"{stage}: {'; '.join(outcome.failures) or 'ok'}", flush=True)
+    async def run_stage(stage: str, hosts: InstalledHosts, production: Production) -> Outcome:
+        if stage == "upgrade":
+            return await upgrade(production, hosts, first, new, cli)
+        hosts.archive = new.path
+        if stage == "soak":
+            return soak_outcome(await soak(production, report.seed, minutes))
+        if stage == "events":
+            return events_outcome(_EVENTS, [result async for result in run_events(production, _EVENTS)])
+        return await rebuild(production, hosts, new, cli)
 
-    upgrades = "upgrade" in report.stages
+    upgrades = report.running == "upgrade"
+    stacks = last_release_stacks() if upgrades else images.EXAMPLE
     async with (
         InstalledHosts(first.path, mesh=not upgrades) as hosts,
-        running_production(hosts, output, stacks=last_release_stacks() if upgrades else images.EXAMPLE) as production,
+        running_production(hosts, output / f"from-{report.running}", stacks=stacks) as production,
     ):
-        if upgrades:
-            finish("upgrade", await upgrade(production, hosts, first, new, cli))
-        if hosts.releases() != {new.directory_name}:
-            raise TrialError("the hosts do not run the candidate")
-        hosts.archive = new.path
-        if "soak" in report.stages:
-            finish("soak", soak_outcome(await soak(production, report.seed, minutes)))
-        if "events" in report.stages:
-            finish("events", events_outcome(_EVENTS, [result async for result in run_events(production, _EVENTS)]))
-        if "rebuild" in report.stages:
-            finish("rebuild", await rebuild(production, hosts, new, cli))
+        for stage in filter(_CLUSTER_STAGES.__contains__, report.remaining()):
+            report.running = stage
+            report.outcomes[stage] = outcome = await run_stage(stage, hosts, production)
+            print(f"{stage}: {'; '.join(outcome.failures) or 'ok'}", flush=True)
+            _save(report, output)
+            if outcome.failures:
+                return
 
 
 def _check_machine(stages: list[str]) -> None:
@@ -138,21 +156,23 @@ def _check_machine(stages: list[str]) -> None:
     needed = (pair for stage in stages for pair in _PACKAGES.get(stage, {}).items())
     if missing := [package for program, package in needed if not shutil.which(program)]:
         sys.exit(f"the qualification needs more programs: apt-get install {' '.join(missing)}")
-    if "benchmarks" in stages and (problems := missing_peers()):
+    if "figures" in stages and (problems := figures.missing_peers()):
+        sys.exit("\n".join(problems))
+    if "benchmarks" in stages and (problems := benchmark_problems(benchmarks.COMPARED)):
         sys.exit("\n".join(problems))
 
 
-@contextlib.contextmanager
-def _exclusive(output: Path) -> Iterator[None]:
-    """Lock and empty a run's output directory. Exit if another run with the same seed is using it."""
-    with output.with_suffix(".lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            sys.exit(f"another run is writing to {output}: choose another SEED")
-        shutil.rmtree(output)
-        output.mkdir()
-        yield
+def _save(report: Report, output: Path) -> None:
+    """Write a run's report, publish its verdicts, and rewrite the report of all runs on its commit.
+
+    This is done after each stage, so that a run which is killed keeps its results.
+    """
+    (output / _REPORT).write_text(report.markdown())
+    (output / "report.json").write_bytes(msgspec.json.encode(report))
+    published.record(published.run_of(report, time.time()))
+    paths = sorted(output.parent.glob("*/report.json"))
+    runs = {path.parent.name: msgspec.json.decode(path.read_bytes(), type=Report) for path in paths}
+    (output.parent / _REPORT).write_text(combined_markdown(report.commit, runs))
 
 
 @contextlib.contextmanager
@@ -170,12 +190,12 @@ def _machine(mode: int) -> Iterator[None]:
 def _describe_commit() -> str:
     """Return the commit's hash, with a note if there are uncommitted changes.
 
-    Results that earlier runs have recorded do not count as changes, so stages can run one at a time on one commit.
+    The results of earlier runs do not count, whether or not they are committed, so stages can run one at a time.
     """
     recorded = (published.RUNS, published.PAGE, figures.DATA, figures.PAGE)
-    results = (f":(exclude){path.relative_to(ROOT)}" for path in recorded)
-    changes = _git("status", "--porcelain", "--", ".", *results)
-    return _git("rev-parse", "HEAD") + (" with uncommitted changes" if changes else "")
+    paths = ("--", ".", *(f":(exclude){path.relative_to(ROOT)}" for path in recorded))
+    note = " with uncommitted changes" if _git("status", "--porcelain", *paths) else ""
+    return _git("log", "-1", "--format=%H", *paths) + note
 
 
 def _git(*args: str) -> str:
@@ -185,7 +205,7 @@ def _git(*args: str) -> str:
 def _parse_args() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m scripts.qualify",
-        description="Qualify this commit for a release. Runs with different seeds may share a machine.",
+        description="Qualify this commit for a release. The runs on one commit add up to one report.",
         epilog="stages, in their order:\n" + "\n".join(f"  {name:12}{text}" for name, text in STAGES.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

@@ -13,13 +13,20 @@ from pathlib import Path
 from typing import Final
 
 from scripts.cluster import ROOT
-from scripts.cluster.release import RELEASES, export_sources
+from scripts.cluster.release import RELEASES, export_sources, python_for
 from scripts.trial.deployment import TrialError
 from swarmpy.provision.archive import ReleaseArchive, read_archive
 from swarmpy.provision.assembly.assembler import PACKAGE
 from swarmpy.provision.assembly.contents import own_files
+from tests.support.installations import install_release
 
+LAST_COMMIT: Final = RELEASES[max(RELEASES)]
 _CACHE: Final = ROOT / "build" / "qualify" / "archives"
+_ASSEMBLE: Final = """\
+import asyncio, os, platform
+from swarmpy.provision.assembly.assembler import Assembler
+print(asyncio.run(Assembler(os.environ, print).archive(platform.machine())).path)
+"""
 
 
 def candidate(commit: str, given: Path | None) -> ReleaseArchive:
@@ -39,8 +46,23 @@ def candidate(commit: str, given: Path | None) -> ReleaseArchive:
 
 def last_release(given: Path | None) -> ReleaseArchive:
     """Return the last release's archive. Unless it is given, that release's own script builds it from Git."""
-    commit = RELEASES[max(RELEASES)]
-    return read_archive(given.resolve() if given else _build_once(commit, _exported(commit)))
+    return read_archive(given.resolve() if given else _build_once(LAST_COMMIT, _exported(LAST_COMMIT)))
+
+
+def install_assembled(commit: str | None) -> Path:
+    """Install the archive that the CLI of a commit, or of the checkout, assembles. Return its temporary directory.
+
+    That is the archive which the tutorial's servers get. It has no compiled parts.
+    """
+    top, sources, python = Path(tempfile.mkdtemp()), ROOT, Path(sys.executable)
+    if commit:
+        (sources := top / "sources").mkdir()
+        export_sources(commit, sources, "swarmpy", "manager", "worker")
+        python = python_for(sources)
+    *_, archive = subprocess.check_output([python, "-c", _ASSEMBLE], cwd=sources, text=True).splitlines()
+    install_release(Path(archive), top)
+    subprocess.run([top / "current/bin/swarmpy", "--version"], check=True)  # the first start writes the bytecode
+    return (top / "current").resolve()  # a node finds its release's restic only from the real path
 
 
 def changed_files(archive: Path, package: Path) -> list[str]:

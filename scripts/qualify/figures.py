@@ -1,15 +1,18 @@
-"""The headline benchmarks' recorded results, their comparison with new ones, and their table in docs/figures.md.
+"""The figures stage: measures the checkout beside other products, and generates the table in docs/figures.md.
 
     python -m scripts.qualify.figures [RESULTS]
 
-This rewrites the table from `figures.json`. RESULTS is a file with the output of benchmarks, which is recorded first,
-whatever its ratios. To add a figure, add its name, label and peer to `figures.json`, and record a result.
+This rewrites the table from `figures.json`. RESULTS is a file with the output of benchmarks, which is recorded first.
+To add a figure, add its name, label and peer to `figures.json`, and record a result.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import os
+import re
+import subprocess
 from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
@@ -17,13 +20,19 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from scripts.bench.__main__ import is_result
+from scripts.bench.__main__ import is_result, run
+from scripts.bench.dockers import SEARCH_PATH
 from scripts.cluster import ROOT
+from scripts.cluster.node import RELEASE_VARIABLE
+from scripts.qualify.archives import install_assembled
+from scripts.qualify.programs import benchmark_problems
+from scripts.qualify.report import Outcome
 from swarmpy import __version__
 
 DATA: Final = Path(__file__).with_name("figures.json")
 PAGE: Final = ROOT / "docs" / "figures.md"
-MAX_RISE: Final = 1 / 3
+_OPTIONAL_PROGRAMS: Final = ("caddy", "crun", "traefik")
+"""The benchmarks run without these, but leave out rows of the table."""
 _BEGIN: Final = "<!-- generated from scripts/qualify/figures.json -->\n"
 _END: Final = "<!-- end of the generated table -->\n"
 
@@ -48,22 +57,13 @@ class Result(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Figure(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A row of the table. `name` is the one that its benchmark passes to `report`.
-
-    `recorded` was measured for `release`, and `previous` is the last result of the release before that.
-    """
+    """A row of the table. `name` is the one that its benchmark reports, and `recorded` was measured for `release`."""
 
     name: str
     label: str
     peer: str
     release: str = ""
     recorded: Result | None = None
-    previous: Result | None = None
-
-    @property
-    def baseline(self) -> Result | None:
-        """The last release's result. Runs of this release do not replace it, or small regressions would add up."""
-        return self.previous if self.release == __version__ else self.recorded
 
 
 class Benchmark(msgspec.Struct, frozen=True):
@@ -83,16 +83,14 @@ def parse_results(lines: Iterable[str]) -> dict[str, Result]:
     return {row["bench"]: msgspec.convert(row, Result) for row in rows if row.get("peer")}
 
 
-def regressions(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> list[str]:
-    """Return a line for each figure that was not measured, or whose ratio is too far above the last release's."""
-    found = []
-    for benchmark in benchmarks:
-        for figure in benchmark.figures:
-            if (result := results.get(figure.name)) is None:
-                found.append(f"`{benchmark.command}` did not compare {figure.name} with {figure.peer}: see its output")
-            elif figure.baseline and result.ratio > figure.baseline.ratio * (1 + MAX_RISE):
-                found.append(f"{figure.name} rose from {figure.baseline.ratio:.2f} to {result.ratio:.2f}")
-    return found
+def unmeasured(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> list[str]:
+    """Return a line for each figure that has no result."""
+    return [
+        f"`{benchmark.command}` did not compare {figure.name} with {figure.peer}: see its output"
+        for benchmark in benchmarks
+        for figure in benchmark.figures
+        if figure.name not in results
+    ]
 
 
 def with_results(benchmarks: Sequence[Benchmark], results: Mapping[str, Result]) -> list[Benchmark]:
@@ -101,7 +99,7 @@ def with_results(benchmarks: Sequence[Benchmark], results: Mapping[str, Result])
     def updated(figure: Figure) -> Figure:
         if figure.name not in results:
             return figure
-        return replace(figure, release=__version__, recorded=results[figure.name], previous=figure.baseline)
+        return replace(figure, release=__version__, recorded=results[figure.name])
 
     return [replace(benchmark, figures=tuple(map(updated, benchmark.figures))) for benchmark in benchmarks]
 
@@ -142,6 +140,40 @@ def record(results: Mapping[str, Result]) -> None:
 def _number(value: float) -> str:
     """Format a number with three significant digits."""
     return f"{float(f'{value:.3g}'):,.10g}"
+
+
+def missing_peers() -> list[str]:
+    return benchmark_problems((benchmark.command for benchmark in read_benchmarks()), _OPTIONAL_PROGRAMS)
+
+
+def measure_figures(output: Path) -> Outcome:
+    """Run the benchmarks on the checkout's archive. Record their results only if the table is complete."""
+    environ = {**os.environ, RELEASE_VARIABLE: str(install_assembled(None))}
+    benchmarks, setup, lines, failures = read_benchmarks(), _describe_setup(), [], []
+    for benchmark in benchmarks:
+        print(f"== {benchmark.command}", flush=True)
+        name, *options = benchmark.command.split()
+        succeeded, found = run(name, options, environ)
+        lines += [json.dumps(json.loads(line) | {"setup": setup}) for line in found]
+        if not succeeded:
+            failures.append(f"`{benchmark.command}` failed")
+    (saved := output / "figures.jsonl").write_text("".join(f"{line}\n" for line in lines))
+    results = parse_results(lines)
+    if failures := failures + unmeasured(benchmarks, results):
+        accept = f"python -m scripts.qualify.figures {saved}"
+        return Outcome(f"Nothing was recorded. To publish the results that exist, run `{accept}`.", failures)
+    record(results)
+    return Outcome(f"{table(read_benchmarks())}\nThese are now in docs/figures.md.", headline=setup)
+
+
+def _describe_setup() -> str:
+    """Return the number of cores and the versions of the main peers, for the manual."""
+
+    def version(*command: str) -> str:
+        output = subprocess.check_output(command, env={**os.environ, "PATH": SEARCH_PATH}, text=True)
+        return str(re.findall(r"version (\d[\d.]*)", output)[0])
+
+    return f"{os.cpu_count()} cores, Docker {version('dockerd', '--version')} and HAProxy {version('haproxy', '-v')}"
 
 
 def main() -> None:

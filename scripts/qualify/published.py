@@ -46,7 +46,7 @@ class Run(msgspec.Struct, frozen=True):
 def run_of(report: Report, now_s: float) -> Run:
     stages = {
         stage: StageResult(outcome.headline, tuple(map(_shortened, outcome.failures)))
-        for stage, outcome in report.all_outcomes().items()
+        for stage, outcome in report.outcomes.items()
     }
     return Run(__version__, report.commit, report.seed, int(now_s), stages)
 
@@ -63,14 +63,16 @@ def read_runs() -> list[Run]:
 def shown_runs(runs: Sequence[Run]) -> dict[str, list[Run]]:
     """Return each stage's runs for the release that was qualified last.
 
-    A stage has every run on the last commit that it ran on, so a retry hides no failure.
+    A stage has every run on the last commit that it ran on, so a retry hides no failure. Of its runs with the same
+    result, only the last is shown.
     """
     ordered = sorted(runs, key=lambda run: (run.ended_at, run.seed))
     latest = [run for run in ordered if run.release == ordered[-1].release]
     shown = {}
     for stage in dict.fromkeys((*STAGES, *(stage for run in latest for stage in run.stages))):
         found = [run for run in latest if stage in run.stages]
-        shown[stage] = [run for run in found if run.commit.startswith(found[-1].commit[:_COMMIT_LENGTH])]
+        found = [run for run in found if run.commit.startswith(found[-1].commit[:_COMMIT_LENGTH])]
+        shown[stage] = list({(run.commit, run.stages[stage]): run for run in found}.values())
     return shown
 
 

@@ -1,9 +1,9 @@
-"""The report of a qualification."""
+"""The report of one run of the qualification, and that of all runs on a commit."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from scripts.qualify.soak.result import SoakResult
@@ -17,7 +17,8 @@ STAGES: Final = {
     "events": "replace its managers under autolock, with power cuts",
     "rebuild": "destroy all hosts, and rebuild the swarm with the guide's commands",
     "apps": "compare real applications under Docker Compose and under the checkout",
-    "benchmarks": "compare the headline ratios with the last release's, and update docs/figures.md",
+    "benchmarks": "measure the last release and the checkout in turns, and compare them",
+    "figures": "measure the checkout beside other products, and update docs/figures.md",
 }
 
 
@@ -62,6 +63,7 @@ class Report:
     Args:
         stages: the stages that were asked for. The run has passed only if each has an outcome without failures.
         archive: the candidate's file name and digest; empty if no stage uses it.
+        running: the stage that is being prepared, run or cleaned up.
     """
 
     commit: str
@@ -69,17 +71,20 @@ class Report:
     stages: Sequence[str]
     archive: str = ""
     outcomes: dict[str, Outcome] = field(default_factory=dict)
+    running: str = ""
 
     def add_failure(self, error: str) -> None:
-        """Record the error that has ended the run, under the stage that was running or being prepared."""
-        stage = next((stage for stage in self.stages if stage not in self.outcomes), "cleanup")
-        self.outcomes[stage] = Outcome(failures=[error])
+        """Record an error under the running stage, which keeps its summary if only the cleanup has failed."""
+        outcome = self.outcomes.get(self.running, Outcome())
+        self.outcomes[self.running] = replace(outcome, failures=[*outcome.failures, error])
 
-    def all_outcomes(self) -> dict[str, Outcome]:
-        return dict.fromkeys(self.stages, Outcome(failures=["did not finish"])) | self.outcomes
+    def remaining(self) -> list[str]:
+        """Return the stages that have no outcome yet."""
+        return [stage for stage in self.stages if stage not in self.outcomes]
 
     def failures(self) -> list[str]:
-        return [f"{stage}: {line}" for stage, outcome in self.all_outcomes().items() for line in outcome.failures]
+        failed = [f"{stage}: {line}" for stage, outcome in self.outcomes.items() for line in outcome.failures]
+        return [*failed, *(f"{stage}: did not run" for stage in self.remaining())]
 
     def markdown(self) -> str:
         facts = {"Commit": self.commit, "Archive": self.archive, "Seed": self.seed, "Stages": ", ".join(self.stages)}
@@ -87,3 +92,21 @@ class Report:
         parts += [f"## {stage}\n\n{outcome.summary}" for stage, outcome in self.outcomes.items() if outcome.summary]
         parts += ["## Verdict", "\n".join(f"- FAILED: {line}" for line in self.failures()) or "Passed."]
         return "\n\n".join(parts) + "\n"
+
+
+def combined_markdown(commit: str, runs: Mapping[str, Report]) -> str:
+    """Return the report of all runs on a commit, given by name in their order.
+
+    Each stage has the summary of its last run. The verdict lists every failure, so that a retry hides none.
+    """
+    parts, verdict = [f"# Qualification of {commit}"], []
+    for stage in STAGES:
+        outcomes = [(name, run.outcomes[stage]) for name, run in runs.items() if stage in run.outcomes]
+        if not outcomes:
+            verdict.append(f"- NOT RUN: {stage}")
+            continue
+        last_name, last = outcomes[-1]
+        parts += filter(None, (f"## {stage}", f"The last run is {last_name}.", last.summary))
+        label = "FAILED" if last.failures else "FAILED, but passed later"
+        verdict += [f"- {label}: {stage}, in {name}: {line}" for name, outcome in outcomes for line in outcome.failures]
+    return "\n\n".join((*parts, "## Verdict", "\n".join(verdict) or "Every stage has passed.")) + "\n"

@@ -9,7 +9,8 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 from scripts.cluster import ROOT
-from scripts.cluster.release import RELEASES, export_sources
+from scripts.cluster.release import export_sources
+from scripts.qualify.archives import LAST_COMMIT
 from scripts.qualify.hosts import InstalledHosts
 from scripts.qualify.report import Outcome, events_outcome
 from scripts.trial import images
@@ -24,7 +25,7 @@ from swarmpy.provision.archive import ReleaseArchive
 def last_release_stacks() -> Path:
     """Return a temporary copy of the last release's `examples/production`."""
     directory, stacks = Path(tempfile.mkdtemp()), images.EXAMPLE.relative_to(ROOT)
-    export_sources(RELEASES[max(RELEASES)], directory, str(stacks))
+    export_sources(LAST_COMMIT, directory, str(stacks))
     return directory / stacks
 
 

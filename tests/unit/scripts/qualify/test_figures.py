@@ -4,7 +4,6 @@ import pytest
 
 from scripts.bench.__main__ import list_benchmarks
 from scripts.qualify import figures
-from scripts.qualify.benchmarks import missing_peers
 from scripts.qualify.figures import Benchmark, Figure, Result
 from swarmpy import __version__
 
@@ -17,39 +16,15 @@ def output(ours, peer, unit):
     return ["a table", json.dumps({"bench": "rate", "ours": ours, "peer": peer, "unit": unit, "more": 1})]
 
 
-@pytest.mark.parametrize(
-    ("unit", "ours", "peer", "expected"),
-    [
-        ("requests/s", 76, 100, []),
-        ("requests/s", 74, 100, ["rate rose from 1.00 to 1.35"]),
-        ("requests/s", 10, 10, []),  # a slower machine
-        ("requests/s", 200, 100, []),
-        ("s", 133, 100, []),
-        ("s", 135, 100, ["rate rose from 1.00 to 1.35"]),
-        ("MB", 50, 100, []),
-    ],
-)
-def test_a_ratio_may_rise_by_a_third(unit, ours, peer, expected):
-    results = figures.parse_results(output(ours, peer, unit))
-    assert figures.regressions(benchmarks(Result(100, 100, unit)), results) == expected
-
-
-def test_small_rises_within_a_release_add_up():
-    recorded = benchmarks(Result(100, 100, "requests/s"))
-    for ours in (90, 80):
-        recorded = figures.with_results(recorded, {"rate": Result(ours, 100, "requests/s")})
-    assert figures.regressions(recorded, {"rate": Result(70, 100, "requests/s")}) == ["rate rose from 1.00 to 1.43"]
-
-
 @pytest.mark.parametrize("lines", [[], output(100, None, "s")], ids=["no-result", "no-peer"])
 def test_a_figure_that_was_not_compared_fails(lines):
-    (failure,) = figures.regressions(benchmarks(None), figures.parse_results(lines))
+    (failure,) = figures.unmeasured(benchmarks(None), figures.parse_results(lines))
     assert failure.startswith("`web --rounds 3` did not compare rate with HAProxy")
 
 
 def test_missing_peers_are_named_with_their_remedy(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
-    debian, conda = missing_peers()[0].split("; ")
+    debian, conda = figures.missing_peers()[0].split("; ")
     assert "apt-get install" in debian
     assert "dnsmasq-base" in debian
     assert "traefik" not in debian

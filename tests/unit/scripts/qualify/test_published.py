@@ -12,7 +12,7 @@ from swarmpy import __version__
 COMMIT = "0123456789abcdef"
 
 
-def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
+def test_failed_and_missing_stages_are_listed(monkeypatch, tmp_path):
     monkeypatch.setattr(published, "RUNS", tmp_path / "runs")
     monkeypatch.setattr(published, "PAGE", page := tmp_path / "releasing.md")
     page.write_text(PAGE.read_text())
@@ -32,9 +32,15 @@ def test_failed_unfinished_and_missing_stages_are_listed(monkeypatch, tmp_path):
         f"| `soak` | **failed** | {version} | 1 | 60 minutes; `round 3: 'a / b' failed`; and 1 more |",
         f"| `soak` | passed | {version} with uncommitted changes | 2 | all well |",
         "| `events` | not run |  |  |  |",
-        f"| `rebuild` | **failed** | {version} | 1 | `did not finish` |",
+        "| `rebuild` | not run |  |  |  |",
     ]
     assert sorted(run.ended_at for run in published.read_runs()) == [20, 30]
+
+
+def test_a_repeated_result_is_shown_once():
+    reports = [Report(COMMIT, seed, ["soak"], outcomes={"archive": Outcome()}) for seed in (1, 2)]
+    shown = published.shown_runs([published.run_of(report, 10) for report in reports])
+    assert [run.seed for run in shown["archive"]] == [2]
 
 
 def test_the_page_has_the_recorded_runs():
