@@ -224,7 +224,17 @@ async def test_a_new_node_chooses_crun_and_keeps_its_logs_off_the_disk(tmp_path:
         await node.cli("rm", "one")
         await until(lambda: not list(node.state_dir.glob("run/fifos/*")), what="the FIFOs' directory is gone")
 
-        await node.cli("run", "--detach", "--name=two", IMAGE, "sleep", "999")
+        confined = "grep -c -e '^Seccomp:.2' -e '^Uid:.1000' /proc/self/status; ls /proc/self/fd | wc -l; echo $A"
+        flags = ("--detach", "--name=two", "--user=1000", "--env=A=set", f"--health-cmd={confined}")
+        await node.cli("run", *flags, IMAGE, "sleep", "999")
+
+        async def check_output() -> list[str]:
+            shown = await node.cli("inspect", "--format={{range .State.Health.Log}}{{.Output}} {{end}}", "two")
+            return shown.out.split()[:3]
+
+        assert await until(check_output, what="the check has run") == ["2", "4", "set"]
+        assert list(node.state_dir.glob("run/containerd/*/*/*/*.crun.pid"))  # the worker has run crun itself
+        assert null_owner() == owner
         (tmp_path / "crun").unlink()
         await node.cli("restart", "--timeout=0", "two")
         shown = await node.cli("inspect", "--format={{.HostConfig.Runtime}} {{.State.Status}}", "two")

@@ -43,7 +43,7 @@ class AbortedStartTracker:
             namespace: the node's containerd namespace.
         """
         self.bundles = state / BUNDLES / namespace
-        self._records = runc_root / namespace
+        self.runtime_root = runc_root / namespace
         self._namespace = namespace
         self._cgroups = cgroups
         self._clock = clock
@@ -107,5 +107,5 @@ class AbortedStartTracker:
         bundle = self.bundles / task_id
         for message in unmount_below(bundle):
             _log.warning("aborted_start_unmount_failed", reason=message)
-        for directory in (bundle, self._records / task_id):
+        for directory in (bundle, self.runtime_root / task_id):
             remove_tree(directory, ignore_error)

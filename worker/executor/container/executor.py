@@ -126,9 +126,7 @@ class ContainerExecutor:
         self._data_addr = data_addr
         self._clock = clock
         self._exit_watcher = ContainerExitWatcher(client, clock, rng, process_start_time, self._describe_exit)
-        self._probes = ExecProber(
-            client.tasks, kill_exec_tree, lambda: client.containers.list("id==none"), unfinished.bundles
-        )
+        self._probes = ExecProber(client.tasks, kill_exec_tree, self._ping, unfinished.bundles, self._find_runtime)
         self._hung_shims = HungShims(unfinished.bundles, clock)
         self._bindings = PortReservations(ports)
         self.window_sizes: dict[str, tuple[int, int]] = {}
@@ -480,6 +478,14 @@ class ContainerExecutor:
             if await self._relief.is_disk_full():  # the error may not say so, because runc cannot write its log
                 raise SwarmError(Code.UNAVAILABLE, f"the disk is full, and {result.output}")
         return result
+
+    async def _ping(self) -> None:
+        await self._client.containers.list("id==none")
+
+    async def _find_runtime(self, task_id: str) -> tuple[str, ...]:
+        """Return the program and the global options with which a container's shim runs its runtime, if known."""
+        program = (await self._client.containers.get(task_id)).runc.binary_name
+        return (program, "--root", str(self._aborted_starts.runtime_root)) if program else ()
 
     def network_namespace(self, task_id: str) -> Path | None:
         """Return the path of a task's network namespace; None if the task has no namespace of its own."""

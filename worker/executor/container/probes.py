@@ -6,9 +6,10 @@ import asyncio
 import hashlib
 import os
 import signal
-from collections.abc import Awaitable, Callable, Iterator
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, suppress
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -21,6 +22,7 @@ from swarmpy.util.retry import retry
 from swarmpy.util.suppress import suppress_code
 from swarmpy.worker.concurrency.fairness import ExpiringSemaphore
 from swarmpy.worker.containerd.types import ALIVE_STATUSES, ProcessStatus
+from swarmpy.worker.executor.container.crun_exec import CrunExec
 from swarmpy.worker.executor.container.crun_workarounds import apply_oom_score, exec_streams
 from swarmpy.worker.executor.container.files import ContainerFiles
 from swarmpy.worker.executor.container.full_disk import is_out_of_space
@@ -34,6 +36,8 @@ from swarmpy.worker.oci.spec import build_exec_process
 
 MAX_CONCURRENT_STARTS: Final = 16
 PERMIT_EXPIRY_S: Final = 5.0
+_CRUN_START_S: Final = 0.25
+"""crun does not report when it has started a command, so a start counts as over after this time."""
 _EXEC_ID_PREFIX: Final = "probe-"
 _MAX_OUTPUT_BYTES: Final = 4096
 _READ_BYTES: Final = 65536
@@ -46,6 +50,17 @@ _MAX_ATTEMPTS: Final = 3
 
 class _RuntimeUnavailableError(SwarmError):
     """A check got no response because containerd or the container's shim was unavailable."""
+
+
+@dataclass(slots=True)
+class _Container:
+    """What the checks of one container share. `crun` is the command line of its runtime, if the worker runs that."""
+
+    spec: dict[str, Any]
+    is_under_crun: bool
+    crun: Sequence[str]
+    commands: dict[tuple[str, ...], CrunExec] = field(default_factory=dict)
+    locks: defaultdict[tuple[str, ...], asyncio.Lock] = field(default_factory=lambda: defaultdict(asyncio.Lock))
 
 
 @contextmanager
@@ -86,8 +101,9 @@ class ExecProber:
     The number of concurrent starts is limited, because starting a command is the expensive step. The number of running
     commands is not limited, so a hung check does not delay the checks of other containers.
 
-    Checks are most of a busy node's work. Only a check's first run reads the container's spec and creates FIFOs. As
-    long as the command exits by itself, later runs need neither the disk nor a thread.
+    Checks are most of a busy node's work. The worker therefore runs crun itself (`crun_exec.py`), and asks the shim
+    only for other containers. Only a check's first run reads the container's spec and creates files. As long as the
+    command exits by itself, later runs need neither the disk nor a thread.
     """
 
     def __init__(
@@ -96,39 +112,94 @@ class ExecProber:
         kill_tree: Callable[[int, int], Awaitable[None]],
         ping: Callable[[], Awaitable[object]],
         bundles: Path,
+        find_runtime: Callable[[str], Awaitable[Sequence[str]]],
     ) -> None:
         """
         Args:
             kill_tree: kills a command's processes, as `kill_exec_tree` does.
             ping: makes a request that containerd handles itself, without a shim.
             bundles: the parent of the containers' bundle directories.
+            find_runtime: returns the program and the global options with which a container's shim runs its runtime.
         """
         self._tasks = tasks
         self._ping = ping
         self._bundles = bundles
         self._kill_tree = kill_tree
+        self._find_runtime = find_runtime
         self._writer = BackgroundWriter()  # a check waits for a stalled disk, but the event loop does not
         self._start_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, PERMIT_EXPIRY_S)
-        self._specs: dict[str, dict[str, Any]] = {}
-        self._under_crun: set[str] = set()
+        self._crun_semaphore = ExpiringSemaphore(MAX_CONCURRENT_STARTS, _CRUN_START_S)
+        self._containers: dict[str, _Container] = {}
 
     def forget(self, task_id: str) -> None:
         """Drop the cached spec of a container that was removed or prepared again."""
-        self._specs.pop(task_id, None)
-        self._under_crun.discard(task_id)
+        self._containers.pop(task_id, None)
 
     async def run(self, task_id: str, files: ContainerFiles, check: HealthCheckConfig) -> ProbeResult:
-        """Run a check's command once, with the same settings as the container's main process.
-
-        The command is retried if containerd becomes unavailable, since that says nothing about the container's health.
-        """
-        if task_id not in self._specs:
+        """Run a check's command once, with the same settings as the container's main process."""
+        if (container := self._containers.get(task_id)) is None:
             if (spec := await asyncio.to_thread(files.spec)) is None:
                 return not_run_result("the container's runtime spec is missing", is_nodes_fault=True)
-            self._specs[task_id] = {"process": spec["process"]}
-            if files.crun_marker.exists():
-                self._under_crun.add(task_id)
-        process = build_exec_process(self._specs[task_id], check.argv)
+            container = self._containers.setdefault(task_id, await self._describe(task_id, files, spec))
+        # Two checks may have the same command, and each would kill the other's process as a leftover.
+        async with container.locks[check.argv]:
+            if container.crun:
+                return await self._run_with_crun(task_id, container, check)
+            return await self._run_with_shim(task_id, files, container, check)
+
+    async def _describe(self, task_id: str, files: ContainerFiles, spec: dict[str, Any]) -> _Container:
+        """Decide whether the worker runs a container's runtime itself.
+
+        It does so only for crun, because runc in the foreground waits until background processes have closed the
+        command's output. In the node's PID namespace, crun would inherit those and wait for them too. A containerd that
+        is not the node's own has its bundles elsewhere, and may see other mounts.
+        """
+        is_under_crun = files.crun_marker.exists()
+        has_pid_namespace = is_under_crun and any(entry["type"] == "pid" for entry in spec["linux"]["namespaces"])
+        crun = await self._find_runtime(task_id) if has_pid_namespace and (self._bundles / task_id).is_dir() else ()
+        return _Container({"process": spec["process"]}, is_under_crun, crun)
+
+    async def _run_with_crun(self, task_id: str, container: _Container, check: HealthCheckConfig) -> ProbeResult:
+        if (command := container.commands.get(check.argv)) is None:
+            exec_id, bundle = probe_exec_id(check.argv), self._bundles / task_id
+            if (bundle / f"{exec_id}.pid").exists():  # COMPAT(0.11.0): a worker of 0.9.0 has left it to the shim
+                await self._clean_up(task_id, exec_id)
+            process = build_exec_process(container.spec, check.argv)
+            command = container.commands[check.argv] = CrunExec(container.crun, bundle, exec_id, process)
+        if not await self._kill_crun_command(task_id, command.running_pid()):
+            return timeout_result(check)
+        with closing(_OutputCollector()) as output:
+            try:
+                async with self._crun_semaphore.acquire(), asyncio.timeout(check.timeout_s):
+                    code = await command.run(output.open_pipe())
+            except TimeoutError:
+                result = timeout_result(check, output.text())  # a script that is being killed prints errors of its own
+                if not command.started_pid():
+                    await command.abort()
+                await self._kill_crun_command(task_id, command.running_pid())
+                return result
+            except OSError as error:
+                return not_run_result(f"cannot start {container.crun[0]}: {error.strerror}", is_nodes_fault=True)
+            text = output.text()
+        if code < 0:
+            await self._kill_crun_command(task_id, command.started_pid())
+            return not_run_result(f"crun was killed by signal {-code}", is_nodes_fault=True)
+        if code and not command.started_pid():
+            return _start_failure_result(SwarmError(Code.INTERNAL, f"OCI runtime exec failed: {text}"), check)
+        return _exit_result(code, text)
+
+    async def _kill_crun_command(self, task_id: str, pid: int) -> bool:
+        """Kill the processes of a command, unless `pid` is 0, and return whether they have exited."""
+        if not pid:
+            return True
+        async with self._tasks.unpaused(task_id):  # frozen processes can neither exit nor reap
+            return await signal_tree(pid, signal.SIGKILL, _KILL_TIMEOUT_S)
+
+    async def _run_with_shim(
+        self, task_id: str, files: ContainerFiles, container: _Container, check: HealthCheckConfig
+    ) -> ProbeResult:
+        """Run the command again if containerd becomes unavailable, since that says nothing about the container."""
+        process = build_exec_process(container.spec, check.argv)
         try:
             return await retry(
                 lambda: self._probe(task_id, files, check, process),
@@ -186,19 +257,12 @@ class ExecProber:
         except SwarmError as error:
             if error.code is Code.UNAVAILABLE:
                 raise _RuntimeUnavailableError(error.code, error.message) from error
-            if is_out_of_space(error):
-                raise
-            translated = translate_start_error(error)
-            if translated.reason is Reason.PROGRAM_FAULT:
-                raise translated from error
-            result = not_run_result(translated.message, is_nodes_fault=not is_containers_fault(error))
-            return replace(result, missing_program=check.argv[0] if translated.reason in COMMAND_REASONS else "")
-        text = f"the check exited with code {exited.status}" if exited.status else ""
-        return ProbeResult(exited.status == 0, text, code=exited.status)
+            return _start_failure_result(error, check)
+        return _exit_result(exited.status)
 
     async def _start(self, task_id: str, exec_id: str, process: dict[str, Any], output: _OutputCollector) -> None:
         streams = dict(zip(("stdout", "stderr"), map(str, output.fifos), strict=True))
-        if is_crun := task_id in self._under_crun:
+        if is_crun := task_id in self._containers and self._containers[task_id].is_under_crun:
             streams = exec_streams(process, streams)
 
         async def create() -> None:
@@ -268,8 +332,23 @@ class ExecProber:
         return False
 
 
+def _exit_result(code: int, output: str = "") -> ProbeResult:
+    return ProbeResult(code == 0, output or (f"the check exited with code {code}" if code else ""), code=code)
+
+
+def _start_failure_result(error: SwarmError, check: HealthCheckConfig) -> ProbeResult:
+    """Return the result for a command that the runtime could not start. A full disk or no runtime is an error."""
+    if is_out_of_space(error):
+        raise error
+    translated = translate_start_error(error)
+    if translated.reason is Reason.PROGRAM_FAULT:
+        raise translated from error
+    result = not_run_result(translated.message, is_nodes_fault=not is_containers_fault(error))
+    return replace(result, missing_program=check.argv[0] if translated.reason in COMMAND_REASONS else "")
+
+
 class _OutputCollector:
-    """Collects the first 4 KiB of a command's output from its FIFOs.
+    """Collects the first 4 KiB of a command's output from its FIFOs, or from a pipe.
 
     The rest is read and discarded, so that the command never blocks on a full FIFO.
     """
@@ -279,13 +358,19 @@ class _OutputCollector:
         self._buffer = bytearray()
         self._loop = asyncio.get_running_loop()
         self._descriptors: list[int] = []
+        self._write_end: int | None = None
 
     def listen(self) -> None:
         for fifo in self.fifos:
             # Open for writing too, to avoid EOF between writers.
-            descriptor = os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC)
-            self._descriptors.append(descriptor)
-            self._loop.add_reader(descriptor, self._read, descriptor)
+            self._watch(os.open(fifo, os.O_RDWR | os.O_NONBLOCK | os.O_CLOEXEC))
+
+    def open_pipe(self) -> tuple[int, int]:
+        """Return both ends of a new pipe. They stay open until `close`, so the pipe never reaches EOF."""
+        read_end, self._write_end = os.pipe()
+        os.set_blocking(read_end, False)
+        self._watch(read_end)
+        return read_end, self._write_end
 
     def discard(self) -> None:
         self.text()
@@ -301,6 +386,12 @@ class _OutputCollector:
             self._loop.remove_reader(descriptor)
             os.close(descriptor)
         self._descriptors.clear()
+        if self._write_end is not None:
+            os.close(self._write_end)
+
+    def _watch(self, descriptor: int) -> None:
+        self._descriptors.append(descriptor)
+        self._loop.add_reader(descriptor, self._read, descriptor)
 
     def _read(self, descriptor: int) -> None:
         try:

@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
-from typing import Final, cast
+from typing import Final, NoReturn, cast
 
 import pytest
 
@@ -79,10 +79,17 @@ def spec(place: Path) -> ContainerFiles:
     return ContainerFiles(place)
 
 
+def new_prober(tasks: BusyTasks, bundles: Path) -> ExecProber:
+    async def find_runtime(_task: str) -> NoReturn:
+        pytest.fail("these checks go through the shim")
+
+    return ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, bundles, find_runtime)
+
+
 async def probed(place: Path, tasks: BusyTasks) -> ProbeResult:
     files = spec(place)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("true",), timeout_s=5.0)
-    return await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, place).run("one", files, check)
+    return await new_prober(tasks, place).run("one", files, check)
 
 
 class NeverStarted(BusyTasks):
@@ -197,7 +204,7 @@ class DeadDatabase(BusyTasks):
 
 async def test_hung_checks_do_not_block_other_containers(tmp_path: Path) -> None:
     tasks = DeadDatabase()
-    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path)
+    probes = new_prober(tasks, tmp_path)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=60.0)
     hanging = [
         asyncio.create_task(probes.run(f"{i}", spec(tmp_path / f"{i}"), check)) for i in range(MAX_CONCURRENT_STARTS)
@@ -223,9 +230,7 @@ class PrintsThenHangs(BusyTasks):
 async def test_a_timeout_is_reported_with_the_output_so_far(tmp_path: Path) -> None:
     tasks = PrintsThenHangs(0)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
-    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path).run(
-        "one", spec(tmp_path), check
-    )
+    result = await new_prober(tasks, tmp_path).run("one", spec(tmp_path), check)
     assert (result.exit_code, result.output) == (-1, "the check took longer than 0.01 s: logs")
 
 
@@ -246,7 +251,7 @@ class Recording(BusyTasks):
 async def test_later_runs_of_a_check_leave_the_disk_alone_and_have_only_their_own_output(tmp_path: Path) -> None:
     tasks, files = Recording(), spec(tmp_path / "one")
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=5.0)
-    probes = ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path)
+    probes = new_prober(tasks, tmp_path)
     assert (await probes.run("one", files, check)).passed
     stdout, _ = files.fifo_paths(tasks.began[0])
     files.save_spec({"process": {"env": ["A=1"]}})
@@ -293,9 +298,7 @@ async def test_a_timeout_does_not_count_while_containerd_hangs(tmp_path: Path, m
     monkeypatch.setattr("swarmpy.worker.executor.container.probes._PING_TIMEOUT_S", 0.01)
     tasks = FrozenContainerd(0)
     check = HealthCheckConfig(HealthCheckKind.COMMAND, argv=("x",), timeout_s=0.01)
-    result = await ExecProber(cast(TasksClient, tasks), tasks.kill_tree, tasks.greet, tmp_path).run(
-        "one", spec(tmp_path), check
-    )
+    result = await new_prober(tasks, tmp_path).run("one", spec(tmp_path), check)
     assert result.passed
 
 
