@@ -65,6 +65,7 @@ UNITS: Final = {
 }
 _DAEMONS: Final = ("python", "dockerd")
 """The orchestrator's own programs, as opposed to containerd, the runtime and the proxy."""
+_CHILDREN: Final = "(exited children)"
 _COMMAND_RUNS: Final = 5
 _POLL_S: Final = 0.5
 _SERVE_TIMEOUT_S: Final = 90.0
@@ -141,13 +142,17 @@ def sum_by_program(programs: Mapping[int, str], read: Callable[[int], float]) ->
 
 
 async def measure_steady_state(machine: Machine, window_s: float) -> dict[str, float]:
-    """Measure one window, and print each program's share. A check's CPU time counts for the shim that ran it."""
+    """Measure one window, and print each program's share.
+
+    Checks are run by a shim or by the worker, so the programs that the daemons have run count only toward the total.
+    """
     programs = find_processes(machine.directory)
     await asyncio.sleep(1)
     programs = dict(programs.items() & find_processes(machine.directory).items())  # without a check's own processes
 
     def read_cpu_s() -> dict[str, float]:
-        return sum_by_program(programs, lambda pid: cpu_s([pid]) + reaped_children_cpu_s(pid))
+        children_s = sum(sum_by_program(programs, reaped_children_cpu_s).values())
+        return {**sum_by_program(programs, lambda pid: cpu_s([pid])), _CHILDREN: children_s}
 
     written_bytes, before, started_s = machine.written_bytes(), read_cpu_s(), time.monotonic()
     await asyncio.sleep(window_s)
@@ -155,7 +160,9 @@ async def measure_steady_state(machine: Machine, window_s: float) -> dict[str, f
     written_bytes = machine.written_bytes() - written_bytes
     cpu = {program: 100 * (after[program] - before[program]) / elapsed_s for program in after}
     memory = sum_by_program(programs, lambda pid: memory_mb(pid)[1])
-    print_table(("program", CPU_UNIT, "PSS MB"), [(program, cpu[program], memory[program]) for program in sorted(cpu)])
+    print_table(
+        ("program", CPU_UNIT, "PSS MB"), [(program, cpu[program], memory.get(program)) for program in sorted(cpu)]
+    )
     return {
         "cpu": sum(cpu.values()),
         "daemons_cpu": sum(share for program, share in cpu.items() if program.startswith(_DAEMONS)),
