@@ -62,6 +62,7 @@ REQUIRED_PROGRAMS: Final[Mapping[str, Mapping[str, str]]] = {
     "features": {"busybox": "busybox-static", "buildah": "buildah", "restic": "restic"},
     "growth": {"busybox": "busybox-static"},
     "handover": {"wrk": "wrk", "haproxy": "haproxy"},
+    "idle_swarm": {"busybox": "busybox-static"},
     "ingress": {"wrk": "wrk", "nginx": "nginx-light", "taskset": "util-linux"},
     "install": {"sshd": "openssh-server", "wg": "wireguard-tools", "wireguard-go": "wireguard-go"},
     "kept_files": {"busybox": "busybox-static", "dockerd": "docker.io", "docker-compose": "docker-compose"},

@@ -1,10 +1,11 @@
 """The cost of the failure detector with many peers: CPU time, conntrack entries and file descriptors.
 
-    python -m scripts.bench peer_probes [--peers 300] [--seconds 10] [--mesh]
+    python -m scripts.bench peer_probes [--peers 300] [--seconds 10] [--mesh] [--idle]
 
 The real monitor runs in one network namespace, and another has all the peers' addresses. The peers' kernel answers on
 the monitor's CPU time, which stands in for the answers that a real node gives to its own peers. With `--mesh`, the two
-are connected by wireguard-go, and the time of both its ends is added for the same reason. Needs root and nft.
+are connected by wireguard-go, and the time of both its ends is added for the same reason. With `--idle`, the
+monitor asks the kernel which peers get traffic, and none does; otherwise all count as in use. Needs root and nft.
 """
 
 from __future__ import annotations
@@ -35,17 +36,18 @@ from swarmpy.util.clock import SystemClock
 from swarmpy.worker.network.peers.contacts import ContactedPeers
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
+from swarmpy.worker.network.peers.traffic import PeerTraffic
 
 SOURCE: Final = "10.85.0.1"
 PEERS: Final = IPv4Network("10.84.0.0/16")
 CONNTRACK: Final = "table ip track { chain input { type filter hook input priority 0; ct state new; }; }"
 
 
-async def monitor_peers(count: int, directory: Path) -> None:
+async def monitor_peers(count: int, directory: Path, *, idle: bool) -> None:
     """Run a monitor until the process is stopped."""
-    monitor = PeerMonitor(
-        "own", SOURCE, PeerProber, ContactedPeers(directory / "contacted"), SystemClock(), lambda _: None
-    )
+    idle_among = PeerTraffic("bench").idle_among if idle else lambda _: frozenset()
+    contacted = ContactedPeers(directory / "contacted")
+    monitor = PeerMonitor("own", SOURCE, PeerProber, idle_among, contacted, SystemClock(), lambda _: None)
     nodes = tuple(NodeAddress(f"peer{number}", str(PEERS[number + 1])) for number in range(count))
     monitor.apply_update(EndpointsUpdate(1, complete=True, nodes=nodes))
     await monitor.run()
@@ -87,14 +89,14 @@ def connect(stack: contextlib.ExitStack, own: NodeLocation, peers: NodeLocation,
     return pids
 
 
-def measure(count: int, seconds: float, *, mesh: bool) -> None:
+def measure(count: int, seconds: float, *, mesh: bool, idle: bool) -> None:
     with contextlib.ExitStack() as stack:
         network = stack.enter_context(contextlib.closing(Namespaces()))
         own, peers = network.locate(1), network.locate(2)
         tunnel = connect(stack, own, peers, mesh=mesh)
         directory = stack.enter_context(tempfile.TemporaryDirectory())
         command = [*own.nsenter, sys.executable, "-m", __spec__.name, "--peers", str(count), "--monitor", directory]
-        monitor = subprocess.Popen(command, stdout=subprocess.DEVNULL)
+        monitor = subprocess.Popen([*command, "--idle"] if idle else command, stdout=subprocess.DEVNULL)
         stack.enter_context(stop_on_exit(monitor))
         descriptors = Path(f"/proc/{monitor.pid}/fd")
         blocking_until(lambda: len(list(descriptors.iterdir())) > count, what="the monitor has started")
@@ -116,7 +118,7 @@ def measure(count: int, seconds: float, *, mesh: bool) -> None:
         network.unplug(2)
         rows.append(sample("all are lost"))
     print_table([f"{count} peers", "% of a core", "wireguard-go %", "conntrack entries", "file descriptors"], rows)
-    report("peer_probes", rows[0][1] + rows[0][2], None, "% of a core", peers=count, mesh=int(mesh))
+    report("peer_probes", rows[0][1] + rows[0][2], None, "% of a core", peers=count, mesh=int(mesh), idle=int(idle))
 
 
 def main() -> int:
@@ -124,15 +126,16 @@ def main() -> int:
     parser.add_argument("--peers", type=int, default=300)
     parser.add_argument("--seconds", type=float, default=10, help="of each measurement")
     parser.add_argument("--mesh", action="store_true")
+    parser.add_argument("--idle", action="store_true")
     parser.add_argument("--monitor", type=Path, help=argparse.SUPPRESS)
     args = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("this benchmark needs root")
     if args.monitor:
         raise_open_files_limit()
-        asyncio.run(monitor_peers(args.peers, args.monitor))
+        asyncio.run(monitor_peers(args.peers, args.monitor, idle=args.idle))
     require({"nft": "nftables", **({"wg": "wireguard-tools", "wireguard-go": "wireguard-go"} if args.mesh else {})})
-    measure(args.peers, args.seconds, mesh=args.mesh)
+    measure(args.peers, args.seconds, mesh=args.mesh, idle=args.idle)
     return 0
 
 

@@ -20,6 +20,8 @@ PROBE_PORTS: Final = (29997, 29998)
 """The TCP ports at which nodes probe each other. They are among `TASK_PORTS`, but are not given to tasks."""
 ECHO_PORT: Final = PROBE_PORTS[-1]
 """The UDP port at which a node acknowledges the datagrams that test the path MTU."""
+DISCARD_PORT: Final = 9
+"""The closed UDP port at which a node tests its WireGuard session with a peer."""
 METRICS_PORT_WORKER: Final = 9323
 METRICS_PORT_MANAGER: Final = 9324
 PUBLIC_CLIENT_ADDRESS: Final = ipaddress.IPv4Address("192.88.99.1")

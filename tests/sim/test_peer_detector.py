@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import random
+from dataclasses import replace
 
 import pytest
 
-from swarmpy.worker.network.peers.detector import MAX_PROBES_PER_S
+from swarmpy.worker.network.peers.detector import IDLE_PER_ROUND, MAX_PROBES_PER_S, ROUND_S
 from tests.support.peer_links import Links, simulate
 
 HOUR_S = 3600.0
@@ -91,3 +92,43 @@ def test_round_trip_is_learned_from_a_retry_if_the_first_probe_is_lost() -> None
 
 def test_first_contact_may_take_two_seconds() -> None:
     assert simulate(Links(is_cut=lambda _, now_s: now_s < 2), 10).drops == []
+
+
+IDLE = Links(is_idle=lambda *_: True)
+
+
+@pytest.mark.parametrize("peers", [4, 19, 299])
+def test_idle_node_sends_as_many_probes_in_a_swarm_of_any_size(peers: int) -> None:
+    after_first_round = simulate(IDLE, 60, peers=peers).probes - peers
+    assert after_first_round / 60 == pytest.approx(IDLE_PER_ROUND / ROUND_S, rel=0.07)
+
+
+@pytest.mark.parametrize("name", BAD_LINKS)
+def test_no_idle_peer_is_dropped_on_a_bad_link(name: str) -> None:
+    assert simulate(replace(BAD_LINKS[name], is_idle=IDLE.is_idle), 300, peers=19).drops == []
+
+
+@pytest.mark.parametrize("used_from_s", [0, 5, 10, 10.1, 10.2, 11])
+def test_peer_among_300_is_dropped_within_700_ms_of_its_loss_or_of_the_first_packet(used_from_s: float) -> None:
+    links = Links(
+        is_cut=lambda peer, now_s: peer == "p7" and now_s > 9,
+        is_idle=lambda peer, now_s: peer != "p7" or now_s < used_from_s,
+    )
+    [(at_s, _)] = simulate(links, 15, peers=299).drops
+    assert 0.3 < at_s - max(9, used_from_s) < 0.7
+
+
+@pytest.mark.parametrize("lost_at_s", [1, 9, 20.5, 21])
+def test_idle_peer_among_300_is_dropped_in_its_turn_and_returns_without_waiting_for_one(lost_at_s: float) -> None:
+    links = replace(IDLE, is_cut=lambda peer, now_s: peer == "p7" and lost_at_s < now_s < 50)
+    outcome = simulate(links, 65, peers=299)
+    [(dropped_s, _)], [(returned_s, _)] = outcome.drops, outcome.returns
+    assert dropped_s - lost_at_s < 23.5
+    assert returned_s < 62, "the hold-down for a reboot takes 10 s"
+
+
+def test_idle_peers_behind_a_partition_are_dropped_right_after_the_first() -> None:
+    far = {f"p{number}" for number in range(100, 200)}
+    drops = simulate(replace(IDLE, is_cut=lambda peer, now_s: peer in far and now_s > 5), 10, peers=299).drops
+    assert {peer for _, peer in drops} == far
+    assert drops[-1][0] < 6.5

@@ -21,6 +21,7 @@ class Links:
         round_trip_s: gives the round trip of a probe that is sent at a time. `jitter_s` at most is added.
         is_cut: whether the link to a peer loses everything at a time.
         stall_s: gives the time by which the probing node is late for a step.
+        is_idle: whether a peer gets no traffic at a time.
     """
 
     loss: float = 0.0
@@ -28,6 +29,7 @@ class Links:
     jitter_s: float = 0.0
     is_cut: Callable[[str, float], bool] = lambda _peer, _now_s: False
     stall_s: Callable[[random.Random], float] = lambda _: 0.0
+    is_idle: Callable[[str, float], bool] = lambda _peer, _now_s: False
 
 
 @dataclass
@@ -55,6 +57,8 @@ def simulate(links: Links, duration_s: float, *, peers: int = 1, seed: int = 1, 
                 answers[peer] = min(attempt, answers.get(peer, attempt))
         for peer in answers:
             series[peer] += 1
+        if now_s >= detector.next_round_s:
+            detector.idle = frozenset(peer for peer in series if links.is_idle(peer, now_s))
         before = detector.unreachable
         for peer, attempt in detector.step(now_s, answers):
             outcome.probes += 1

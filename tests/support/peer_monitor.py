@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import errno
 import random
+from collections import Counter
 from collections.abc import AsyncIterator, Collection
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -16,6 +17,7 @@ from swarmpy.worker.network.peers.monitor import PeerMonitor
 from tests.support.clock import FakeClock
 
 OWN, B, C = (NodeAddress(name, f"10.0.0.{number}") for number, name in enumerate("abc", 1))
+MANY = tuple(NodeAddress(f"n{number}", f"10.0.1.{number}") for number in range(1, 39))
 
 
 class Rig:
@@ -28,6 +30,7 @@ class Rig:
             "a",
             OWN.address,
             lambda _: self,
+            lambda peers: peers & self.idle,
             ContactedPeers(directory / "contacted"),
             self.clock,
             lambda ids: self.changes.append({*ids}),
@@ -35,10 +38,18 @@ class Rig:
         )
         self.targets: dict[str, str] = {}
         self.lost: set[str] = set()
+        self.idle: set[str] = set()
         self.loss: dict[str, float] = {}  # the share of lost probes, by node ID
+        self.sent: Counter[str] = Counter()
         self._rng = random.Random(0)
         self.is_exhausted = False
         self._answers: dict[str, int] = {}
+
+    async def grow_idle(self) -> None:
+        """Add the `MANY` peers, which makes 40, and send no traffic to any."""
+        self.idle = {node.address for node in (B, C, *MANY)}
+        self.monitor.apply_update(EndpointsUpdate(2, nodes=MANY))
+        await self.clock.advance(1)
 
     async def _repeat(self, step: Step) -> None:
         while (delay_s := step()) is not None:
@@ -54,6 +65,7 @@ class Rig:
     def send(self, node_id: str, attempt: int) -> None:
         if self.is_exhausted:
             raise OSError(errno.EMFILE, "Too many open files")
+        self.sent[node_id] += 1
         if self.targets[node_id] not in self.lost and self._rng.random() >= self.loss.get(node_id, 0):
             self._answers.setdefault(node_id, attempt)
 

@@ -22,6 +22,8 @@ Even with 10 % packet loss in each direction, only one series in two billion los
 """
 SERIES_S: Final = 3.0
 LAST_ANSWER_S: Final = 1.0
+PROBE_TTL: Final = 200
+"""Tells probes from traffic. Other packets start at 64, 128 or 255, and do not pass enough routers to get here."""
 _RESET: Final = struct.pack("ii", 1, 0)  # SO_LINGER: on, 0 s
 _SEGMENTS_IN: Final = slice(140, 144)  # `tcpi_segs_in` in `struct tcp_info`
 _LOCAL_ERRORS: Final = frozenset({errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.ENOBUFS, errno.ENOMEM, errno.EAGAIN})
@@ -29,6 +31,7 @@ _LOCAL_ERRORS: Final = frozenset({errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.E
 
 def hide_handshake(sock: socket.socket) -> None:
     """Delay the handshake's final ACK, so that a probe is reset before a listening program sees a connection."""
+    sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTL)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
 

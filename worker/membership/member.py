@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import random
 from collections.abc import Awaitable, Callable
@@ -48,6 +49,7 @@ from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
+from swarmpy.worker.network.peers.traffic import PeerTraffic
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.edge import RouteUpdateForwarder
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
@@ -106,7 +108,10 @@ class ClusterComponents:
             keys=keys,
         )
         publishing = None if runtime.networks is None else runtime.networks.publishing
+        self._traffic = PeerTraffic(node_key(node_env.state_dir))
         self._peers = self._make_peer_monitor()
+        if publishing is not None:
+            publishing.liveness.follow_idle_hosts(lambda: self._peers.idle)
         overlays = None if runtime.networks is None else runtime.networks.overlays
         self._overlays = OverlayMonitor(overlays, self._peers, clock, self._on_blocked_overlays)
         self._peer_faults = PeerFaultFinder(
@@ -163,7 +168,8 @@ class ClusterComponents:
     def _make_peer_monitor(self) -> PeerMonitor:
         node_id, source = self.credentials.identity.node_id, self._node_env.data_addr
         contacted = ContactedPeers(self._node_env.state_dir / "run" / "contacted-peers")
-        return PeerMonitor(node_id, source, PeerProber, contacted, self._clock, self._on_unreachable_nodes)
+        idle_among = self._traffic.idle_among
+        return PeerMonitor(node_id, source, PeerProber, idle_among, contacted, self._clock, self._on_unreachable_nodes)
 
     def _make_session(self, rng: random.Random, runtime: TaskRuntime, first_address: str) -> Session:
         # Each of these may be a separate file system.
@@ -244,7 +250,7 @@ class ClusterComponents:
         self.runner.follow_down_tasks(self.endpoints.set_down_tasks)
         self.runner.contact.follow_revision(self.endpoints.known_revision)
         self.runner.drain(0, ())  # reset the applied endpoints revision, which may be from a previous cluster
-        with self._runtime.use_name_server(self._name_server):
+        with self._runtime.use_name_server(self._name_server), contextlib.closing(self._traffic):
             async with (
                 metrics.serve(self._node_env.metrics_address),
                 self._runtime.serve_images(lambda: self.credentials.identity) as self.describer.image_port,

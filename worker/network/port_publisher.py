@@ -96,7 +96,7 @@ class PortPublisher:
         self._published_on = published_on
         self._clock = clock
         self._wake = asyncio.Event()
-        self._liveness = BackendLivenessProber(probe, clock, self._wake.set)
+        self.liveness = BackendLivenessProber(probe, clock, self._wake.set)
         self._record = record
         self._draining: dict[DnatRoute, float] = {}
         self._installed = record.read()
@@ -167,7 +167,7 @@ class PortPublisher:
     async def run(self, kernel: DnatTable) -> None:
         """Probe tasks and sync the table until cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._liveness.run())
+            group.create_task(self.liveness.run())
             group.create_task(self._reconcile_loop(kernel))
 
     async def _reconcile_loop(self, kernel: DnatTable) -> None:
@@ -232,8 +232,8 @@ class PortPublisher:
         entries = {route.entry for route in known}
         self._since = {entry: self._since.get(entry, revision) for entry in entries}
         free = {entry for entry in entries - self._excluded if self._since[entry] <= self._bound_revision}
-        self._liveness.set_backends(frozenset(route.target for route in known if route.entry in free))
-        return frozenset(route for route in known if route.entry in free and route.target in self._liveness.ready)
+        self.liveness.set_backends(frozenset(route.target for route in known if route.entry in free))
+        return frozenset(route for route in known if route.entry in free and route.target in self.liveness.ready)
 
     def _report(self, revision: int, busy: frozenset[str]) -> None:
         if (revision, busy) != (self.applied, self.busy):

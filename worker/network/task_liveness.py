@@ -2,7 +2,8 @@
 
 Each task is probed before it is added to the DNAT rules, so clients never hit one that is not listening yet. After
 that, one task per machine is probed each second, in rotation, and less often in large clusters. If a probe times out,
-all tasks on that machine count as down until they respond again.
+all tasks on that machine count as down until they respond again. The ready tasks of a machine that gets no traffic from
+this node are not probed: the first packet to it ends that.
 
 A UDP port cannot be probed without sending data to the task. The task's own node checks that it listens (see
 `health.checks`), so here it is enough that the task's machine responds to a TCP probe of the same port, even with a
@@ -18,7 +19,7 @@ import errno
 import itertools
 import select
 import socket
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from swarmpy.model.networking.endpoints import Transport
@@ -73,8 +74,13 @@ class BackendLivenessProber:
         self._backends: frozenset[PortAddress] = frozenset()
         self._wake = asyncio.Event()
         self._round = 0
+        self._idle_hosts: Callable[[], Container[str]] = frozenset
         self._unresponsive: set[str] = set()  # addresses of unresponsive machines
         self.ready: frozenset[PortAddress] = frozenset()
+
+    def follow_idle_hosts(self, idle_hosts: Callable[[], Container[str]]) -> None:
+        """Take the addresses that get no traffic from `idle_hosts`, which replaces that of an earlier membership."""
+        self._idle_hosts = idle_hosts
 
     def set_backends(self, addresses: frozenset[PortAddress]) -> None:
         """Set the full list of backends to probe."""
@@ -100,7 +106,8 @@ class BackendLivenessProber:
                 # Rotate through each host's ready tasks with a separate counter. `_round` can advance by several steps
                 # between two checks, and so could select the same tasks every time.
                 checks += 1
-                watched = one_per_host(self.ready, checks)
+                idle = self._idle_hosts()
+                watched = one_per_host((backend for backend in self.ready if backend.address not in idle), checks)
                 next_s = self._clock.monotonic() + PROBE_INTERVAL_S * max(1.0, len(watched) / HOSTS_PER_SECOND)
                 due.update(watched)
             await self._probe_all(sorted(due))

@@ -45,6 +45,7 @@ class PacketMetadataKey(enum.IntEnum):
 
 class ConntrackKey(enum.IntEnum):
     STATE = 0
+    DIRECTION = 1
     STATUS = 2
     PROTOCOL = 10  # layer 4 protocol
     DESTINATION_PORT = 12  # this key and DESTINATION_IPV4 need a direction
@@ -258,6 +259,17 @@ class NftSetLookup:
         if self.into is not None:
             parts += u32(3, self.into)
         return parts + (u32(5, 1) if self.inverted else b"")
+
+
+@dataclass(frozen=True)
+class NftSetUpdate:
+    """Adds the key in the first register to the named set, or restarts the timeout of that element."""
+
+    set: str
+    name: ClassVar[str] = "dynset"
+
+    def attributes(self) -> bytes:
+        return text(1, self.set) + u32(3, 1) + u32(4, FIRST_REGISTER)
 
 
 @dataclass(frozen=True)

@@ -167,6 +167,22 @@ def protocol(number: int) -> Expressions:
     return LoadPacketMetadata(PacketMetadataKey.PROTOCOL), CompareRegister(bytes((number,)))
 
 
+def to_port(number: int, port: int) -> Expressions:
+    return *protocol(number), *transport_bytes(2, port.to_bytes(2))
+
+
+def transport_bytes(offset: int, value: bytes) -> Expressions:
+    return LoadPacketBytes(PacketHeaderLayer.TRANSPORT, offset, len(value)), CompareRegister(value)
+
+
+def time_to_live(value: int) -> Expressions:
+    return LoadPacketBytes(PacketHeaderLayer.NETWORK, 8, 1), CompareRegister(bytes((value,)))
+
+
+def is_reply() -> Expressions:
+    return LoadConntrackField(ConntrackKey.DIRECTION), CompareRegister(b"\1")
+
+
 def tcp_syn() -> Expressions:
     flags = LoadPacketBytes(PacketHeaderLayer.TRANSPORT, _TCP_FLAGS_OFFSET, 1)
     return *protocol(TCP), flags, MaskRegister(_SYN), CompareRegister(_SYN)

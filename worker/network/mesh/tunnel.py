@@ -15,6 +15,7 @@ import structlog
 from swarmpy.daemon.client import connect_nonblocking
 from swarmpy.errors import Code, SwarmError, precondition
 from swarmpy.model.networking.mesh import MeshConfig, MeshDriver, MeshPeer
+from swarmpy.util.addresses import DISCARD_PORT
 from swarmpy.util.clock import Clock
 from swarmpy.worker.machine import routes
 from swarmpy.worker.network.link.names import is_node_device
@@ -32,7 +33,6 @@ This is rare because such a device carries no traffic, and each read starts a pr
 """
 _START_TIMEOUT_S: Final = 5.0
 _START_POLL_INTERVAL_S: Final = 0.01
-_DISCARD_PORT: Final = 9
 _log: Final = structlog.get_logger()
 
 
@@ -196,4 +196,4 @@ def _probe(address: str) -> None:
     """Send a datagram to a closed port of a peer. A live peer returns an ICMP error, which WireGuard counts."""
     # Sending fails if the peer has no endpoint yet, which is the same as no response.
     with contextlib.suppress(OSError), socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK) as sock:
-        sock.sendto(b"", (address, _DISCARD_PORT))
+        sock.sendto(b"", (address, DISCARD_PORT))

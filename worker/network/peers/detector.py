@@ -1,13 +1,17 @@
 """The failure detector, which decides from probe results which peers are unreachable. Pure.
 
-Every peer gets one probe a round. If the answer is overdue, a quick series of retries follows, and the peer is *silent*
-only when none of them is answered. One lost packet therefore costs one more probe, and a verdict needs 13 losses in a
-row. On a LAN, for a peer that fails just after it has answered:
+A peer that is in use gets one probe a round. If the answer is overdue, a quick series of retries follows, and the peer
+is *silent* only when none of them is answered. One lost packet therefore costs one more probe, and a verdict needs 13
+losses in a row. On a LAN, for a peer that fails just after it has answered:
 
     0.000  a probe is answered, and the peer fails
     0.300  the next round's probe
     0.350  it is overdue: the first of 12 retries, 25 ms apart
     0.675  the last retry is overdue: the peer is silent, and is dropped
+
+*Idle* peers, to which this node sends no traffic, take turns, four in each round. The first packet to an idle peer puts
+it in use, so if it is dead, the timeline above starts with that packet. A peer does not wait for its turn while there
+is doubt about it. After a drop, that applies to all peers, because a switch or a site fails as a whole.
 
 Three rules keep a bad link from flapping:
 
@@ -32,8 +36,10 @@ from swarmpy.model.networking.ping import LOSSY_FROM, PeerFault
 STEP_S: Final = 0.025
 """How often responses are collected while probes are outstanding. This is also the resolution of round-trip times."""
 ROUND_S: Final = 0.3
+IDLE_PER_ROUND: Final = 4
+"""How many idle peers are tested in a round. All idle peers together cost as much as this many that are in use."""
 MAX_PROBES_PER_S: Final = 500
-"""The probe rate limit, which bounds CPU time. With more than 150 peers, a round of probes takes longer."""
+"""The probe rate limit, which bounds CPU time. With more than 150 peers in use, a round takes longer."""
 RETRIES: Final = 12
 """With 10 % loss in each direction, a probe and all its retries are lost once in two billion times."""
 SILENT_INTERVAL_S: Final = 0.85
@@ -67,6 +73,7 @@ class _Peer:
 
     Attributes:
         must_answer: silence is conclusive, because the peer has answered before or no firewall can be in the way.
+        is_in_doubt: the peer is new, lossy or unreachable, or has not answered since a report or another peer's drop.
         sent_at_s: when each attempt of the latest series was sent.
         silent_since_s: when the first unanswered probe of a silent peer was sent.
         is_reported: since the peer's last answer, the managers have reported it as down or rebooted.
@@ -81,6 +88,7 @@ class _Peer:
 
     must_answer: bool
     has_answered: bool = False
+    is_in_doubt: bool = True
     round_trip_s: float = STEP_S
     sent_at_s: list[float] = field(default_factory=list)
     silent_since_s: float | None = None
@@ -126,12 +134,17 @@ class _Peer:
 
 
 class FailureDetector:
-    """Decides which peers are `unreachable`. Call `step` at `next_step_s`, and send the probes that it returns."""
+    """Decides which peers are `unreachable`. Call `step` at `next_step_s`, and send the probes that it returns.
+
+    Before a step at or after `next_round_s`, set `idle` to the peers that get no traffic.
+    """
 
     def __init__(self, now_s: float) -> None:
         self.unreachable: frozenset[str] = frozenset()
         self.next_step_s = now_s
-        self._next_round_s = now_s
+        self.next_round_s = now_s
+        self.idle: frozenset[str] = frozenset()
+        self._rounds = 0
         self._peers: dict[str, _Peer] = {}
         self._awaited: dict[str, _Peer] = {}  # peers with a probe outstanding that do not count as silent yet
 
@@ -148,6 +161,7 @@ class FailureDetector:
         """Record that the managers know that a peer is down or has rebooted. They withdraw its tasks a moment later."""
         peer = self._peers[node_id]
         peer.is_reported, peer.report_due_s = True, min(peer.report_due_s, now_s + MIN_HOLD_DOWN_S)
+        peer.is_in_doubt = True
 
     def abandon_probes(self, node_id: str) -> None:
         """Stop waiting for the peer's outstanding probes. Call this if a probe could not be sent."""
@@ -178,9 +192,9 @@ class FailureDetector:
             for peer in self._awaited.values():
                 peer.sent_at_s = [now_s]
         probes = self._retry(now_s)
-        if now_s >= self._next_round_s:
+        if now_s >= self.next_round_s:
             probes += self._start_round(now_s)
-        self.next_step_s = min(now_s + STEP_S, self._next_round_s) if self._awaited else self._next_round_s
+        self.next_step_s = min(now_s + STEP_S, self.next_round_s) if self._awaited else self.next_round_s
         return probes
 
     def _on_answer(self, node_id: str, attempt: int, now_s: float) -> None:
@@ -204,6 +218,7 @@ class FailureDetector:
                 peer.returns_at_s = now_s + peer.hold_down_s
             elif now_s >= peer.returns_at_s and (now_s >= peer.report_due_s or not peer.is_lost_alone):
                 self.unreachable -= {node_id}
+        peer.is_in_doubt = node_id in self.unreachable or peer.lossy_since_s is not None
 
     def _retry(self, now_s: float) -> list[Probe]:
         probes: list[Probe] = []
@@ -229,14 +244,23 @@ class FailureDetector:
             for other in others:
                 other.is_lost_alone = False
             self.unreachable |= {node_id}
+            for other in self._peers.values():
+                other.is_in_doubt = True
             is_flapping = peer.returns_at_s is not None and now_s - peer.returns_at_s < STABLE_AFTER_S
             peer.hold_down_s = min(2 * peer.hold_down_s, MAX_HOLD_DOWN_S) if is_flapping else MIN_HOLD_DOWN_S
         peer.returns_at_s = None
 
     def _start_round(self, now_s: float) -> list[Probe]:
-        self._next_round_s = now_s + max(ROUND_S, len(self._peers) / MAX_PROBES_PER_S)
+        self._rounds += 1
+        turns = math.ceil(len(self._peers) / IDLE_PER_ROUND)
+        due = [
+            (node_id, peer)
+            for number, (node_id, peer) in enumerate(self._peers.items(), self._rounds)
+            if number % turns == 0 or peer.is_in_doubt or node_id not in self.idle
+        ]
+        self.next_round_s = now_s + max(ROUND_S, len(due) / MAX_PROBES_PER_S)
         probes: list[Probe] = []
-        for node_id, peer in self._peers.items():
+        for node_id, peer in due:
             if peer.silent_since_s is None:
                 if node_id in self._awaited:
                     continue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
@@ -11,6 +12,7 @@ from msgspec.structs import replace
 
 from swarmpy.model.networking.ping import MAX_PEER_FAULTS, PathMtu, PeerFault
 from swarmpy.util.clock import Clock, until_tick_s, wait_with_timeout
+from swarmpy.worker.network.peers.detector import IDLE_PER_ROUND
 from swarmpy.worker.network.peers.echo import EchoResponder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayPath
@@ -21,6 +23,7 @@ IDLE_INTERVAL_S: Final = 5.0
 """The loop's interval while no MTU test is due soon. Each iteration retries binding the test port, if that has failed.
 """
 RETEST_AFTER_S: Final = 60.0
+"""The time between the tests of a peer. Idle peers take turns, `IDLE_PER_ROUND` of them in this time."""
 RETEST_FAULT_AFTER_S: Final = 10.0
 WARM_UP_S: Final = 10.0
 """How long a new worker waits before it reports network faults, in addition to the time for its first MTU tests."""
@@ -50,7 +53,7 @@ class PeerFaultFinder:
         self._blocked_overlays = blocked_overlays
         self._clock = clock
         self._started_s = clock.monotonic()
-        self._due_s: dict[tuple[str, str], float] = {}  # by node ID and address
+        self._tested_s: dict[tuple[str, str], float] = {}  # by node ID and address
         self._black_holes: dict[tuple[str, str], tuple[float, PeerFault]] = {}  # with the time of the first failure
 
     def faults(self) -> tuple[PeerFault, ...] | None:
@@ -93,7 +96,7 @@ class PeerFaultFinder:
                     if (peer := self._next_peer()) is not None:
                         await self._test(peer)
                 soon_s = self._clock.monotonic() + IDLE_INTERVAL_S
-                if peer is not None or any(due_s < soon_s for due_s in self._due_s.values()):
+                if peer is not None or any(self._due_s(other) < soon_s for other in self._tested_s):
                     await self._clock.sleep(until_tick_s(self._clock, TEST_INTERVAL_S))
                 else:
                     delay_s = until_tick_s(self._clock, IDLE_INTERVAL_S)
@@ -101,10 +104,16 @@ class PeerFaultFinder:
 
     def _next_peer(self) -> tuple[str, str] | None:
         now_s, silent = self._clock.monotonic(), self._monitor.silent_for_s()
-        self._due_s = {peer: self._due_s.get(peer, now_s) for peer in self._monitor.addresses.items()}
-        self._black_holes = {peer: hole for peer, hole in self._black_holes.items() if peer in self._due_s}
-        due = [peer for peer, due_s in self._due_s.items() if due_s <= now_s and peer[0] not in silent]
-        return min(due, key=lambda peer: (peer not in self._black_holes, self._due_s[peer]), default=None)
+        self._tested_s = {peer: self._tested_s.get(peer, -math.inf) for peer in self._monitor.addresses.items()}
+        self._black_holes = {peer: hole for peer, hole in self._black_holes.items() if peer in self._tested_s}
+        due = [peer for peer in self._tested_s if self._due_s(peer) <= now_s and peer[0] not in silent]
+        return min(due, key=lambda peer: (peer not in self._black_holes, self._due_s(peer)), default=None)
+
+    def _due_s(self, peer: tuple[str, str]) -> float:
+        if peer in self._black_holes:
+            return self._tested_s[peer] + RETEST_FAULT_AFTER_S
+        turns = math.ceil(len(self._monitor.idle) / IDLE_PER_ROUND) if peer[1] in self._monitor.idle else 1
+        return self._tested_s[peer] + turns * RETEST_AFTER_S
 
     async def _test(self, peer: tuple[str, str]) -> None:
         node_id, address = peer
@@ -121,4 +130,4 @@ class PeerFaultFinder:
             self._black_holes[peer] = since_s, PeerFault(node_id, now_s - since_s, mtu)
         elif mtu is not None:
             self._black_holes.pop(peer, None)
-        self._due_s[peer] = now_s + (RETEST_FAULT_AFTER_S if peer in self._black_holes else RETEST_AFTER_S)
+        self._tested_s[peer] = now_s

@@ -47,6 +47,7 @@ class PeerMonitor:
     Attributes:
         nodes: the address records of all nodes, including this one.
         addresses: the addresses of the peers that are probed, by node ID.
+        idle: the addresses of the peers to which this node sends no traffic. They are tested less often.
         drops: how often each current peer has been declared unreachable, by node ID.
         echo_port_publishers: the IDs of the services that publish the UDP port of the MTU test.
         updated: set when `nodes`, `addresses` or `echo_port_publishers` has changed. `PeerFaultFinder` clears it.
@@ -59,6 +60,7 @@ class PeerMonitor:
         node_id: str,
         source: str,
         make_prober: Callable[[str], Prober],
+        idle_among: Callable[[frozenset[str]], frozenset[str]],
         contacted: ContactedPeers,
         clock: Clock,
         on_change: Callable[[frozenset[str]], None],
@@ -67,12 +69,14 @@ class PeerMonitor:
         """
         Args:
             source: this node's data address.
+            idle_among: `PeerTraffic.idle_among`.
             on_change: called with the IDs of all unreachable nodes whenever they change.
             repeat: runs the steps, and waits between them in the time of `clock`.
         """
         self._node_id = node_id
         self.source = source
         self._make_prober = make_prober
+        self._idle_among = idle_among
         self._contacted = contacted
         self._clock = clock
         self._on_change = on_change
@@ -83,6 +87,7 @@ class PeerMonitor:
         self.applied = 0
         self.nodes: dict[str, NodeAddress] = {}
         self.addresses: dict[str, str] = {}
+        self.idle: frozenset[str] = frozenset()
         self.unreachable: frozenset[str] = frozenset()
         self.drops: Counter[str] = Counter()
         self.echo_port_publishers: set[str] = set()
@@ -176,10 +181,18 @@ class PeerMonitor:
                 self._detector.record_report(node_id, self._clock.monotonic())
             prober.add(node_id, address)
         self.addresses = wanted
+        self.idle = self._detector.idle = frozenset()
         self.updated.set()
+
+    def _follow_traffic(self) -> None:
+        if (idle := self._idle_among(frozenset(self.addresses.values()))) != self.idle:
+            self.idle = idle
+            self._detector.idle = frozenset(node_id for node_id, address in self.addresses.items() if address in idle)
 
     def _step(self, prober: Prober) -> None:
         now_s = self._clock.monotonic()  # read first, so that a stall cannot make an answered probe look overdue
+        if now_s >= self._detector.next_round_s:
+            self._follow_traffic()
         if answers := prober.collect():
             self._contacted.add([self.addresses[node_id] for node_id in answers])
         probes = self._detector.step(now_s, answers)

@@ -23,6 +23,7 @@ from swarmpy.model.networking.ping import OverlayKind
 from swarmpy.util.clock import Clock, until_tick_s
 from swarmpy.worker.machine.namespace import open_in
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT, SERIES_PROBES, probe_until_answered, start_probe
+from swarmpy.worker.network.peers.detector import IDLE_PER_ROUND
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.view import NetworkView
 from swarmpy.worker.network.wiring import TaskNetworkConfig
@@ -159,8 +160,15 @@ class OverlayMonitor:
             for path in self.blocked_since_s.keys() - self._tested_s.keys():
                 self._record(path, works=True)
             async with asyncio.TaskGroup() as group:
-                for path in sorted(self._tested_s, key=self._tested_s.__getitem__)[:PATHS_AT_ONCE]:
+                for path in self._due_paths():
                     group.create_task(self._test(tester, path))
+
+    def _due_paths(self) -> list[OverlayPath]:
+        """Return the paths that were tested longest ago. The working paths to idle peers take turns."""
+        paths = sorted(self._tested_s, key=self._tested_s.__getitem__)
+        idle = [path for path in paths if path.node_addr in self._peers.idle and path not in self.blocked_since_s]
+        waiting = set(idle[IDLE_PER_ROUND:])
+        return [path for path in paths if path not in waiting][:PATHS_AT_ONCE]
 
     async def _test(self, tester: PathTester, path: OverlayPath) -> None:
         self._tested_s[path] = self._clock.monotonic()

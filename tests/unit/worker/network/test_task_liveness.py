@@ -135,3 +135,16 @@ async def test_unroutable_task_gives_no_response() -> None:
         there = PortAddress(*task.getsockname())
         answers = await probe_ports([nowhere, there], source="127.0.0.1", clock=SystemClock())
     assert answers == {nowhere: TcpProbeResult.NONE, there: TcpProbeResult.ACCEPTED}
+
+
+async def test_ready_tasks_of_an_idle_host_are_probed_only_once_it_gets_traffic() -> None:
+    async with asked() as tasks:
+        idle = {THERE}
+        tasks.answering.follow_idle_hosts(lambda: idle)
+        tasks.answering.set_backends(frozenset({ONE, FAR}))
+        await tasks.clock.advance(5 * PROBE_INTERVAL_S)
+        assert (tasks.answering.ready, tasks.asked.count(FAR)) == ({ONE, FAR}, 1)
+        tasks.others = {FAR: TcpProbeResult.REFUSED}
+        idle.clear()
+        await tasks.clock.advance(PROBE_INTERVAL_S)
+        assert tasks.answering.ready == {ONE}

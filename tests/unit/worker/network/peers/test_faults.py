@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Collection
 from pathlib import Path
 from typing import cast
@@ -108,3 +109,24 @@ async def test_lasting_packet_loss_is_a_fault_until_it_ends(tmp_path: Path) -> N
         rig.lost.clear()
         await rig.clock.advance(45)
         assert finder.faults() == ()
+
+
+async def test_idle_peers_take_turns_at_mtu_tests_after_their_first(tmp_path: Path) -> None:
+    tested: Counter[str] = Counter()
+
+    async def measure_mtu(source: str, address: str) -> PathMtu | None:
+        tested[address] += 1
+        return WORKS
+
+    async with running(tmp_path) as rig, asyncio.TaskGroup() as group:
+        await rig.grow_idle()
+        finder = PeerFaultFinder(rig.monitor, measure_mtu, {}, rig.clock)
+        task = group.create_task(finder.run(cast("EchoResponder", FakeResponder())))
+        await rig.clock.advance(120)
+        assert tested == dict.fromkeys(rig.idle, 1)
+        rig.idle.remove(B.address)
+        await rig.clock.advance(10)
+        assert tested[B.address] == 2
+        await rig.clock.advance(520)
+        assert {tested[address] for address in rig.idle} == {2}
+        task.cancel()

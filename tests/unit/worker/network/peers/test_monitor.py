@@ -146,3 +146,36 @@ async def test_new_peer_that_never_answers_is_dropped_only_on_the_mesh(tmp_path:
 )
 def test_addresses_that_are_never_probed(source: str, address: str) -> None:
     assert not can_probe(source, address)
+
+
+async def test_idle_peer_is_probed_in_every_round_once_it_gets_traffic(tmp_path):
+    async with running(tmp_path) as rig:
+        await rig.grow_idle()
+        rig.idle.remove(B.address)
+        rig.sent.clear()
+        await rig.clock.advance(6)
+        assert (rig.sent.pop("b"), len(rig.sent), set(rig.sent.values())) == (20, 39, {2})
+
+
+async def test_idle_peer_does_not_wait_for_its_turn_once_the_managers_report_it_down(tmp_path):
+    async with running(tmp_path) as rig:
+        await rig.grow_idle()
+        rig.sent.clear()
+        while not rig.sent["b"]:
+            await rig.clock.advance(0.3)
+        await rig.clock.advance(0.3)
+        rig.lost.add(B.address)
+        rig.monitor.apply_update(EndpointsUpdate(3, nodes=(NodeAddress("b", B.address, is_down=True),)))
+        await rig.clock.advance(0.7)
+        assert rig.changes == [{"b"}]
+
+
+async def test_loss_on_the_link_to_an_idle_peer_is_found_and_its_end_is_seen_soon(tmp_path):
+    async with running(tmp_path) as rig:
+        await rig.grow_idle()
+        rig.loss = {"b": 0.36}
+        await rig.clock.advance(90)
+        assert [fault.node_id for fault in rig.monitor.lossy_peers()] == ["b"]
+        rig.loss = {}
+        await rig.clock.advance(45)
+        assert rig.monitor.lossy_peers() == []

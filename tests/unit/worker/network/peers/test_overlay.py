@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 from contextlib import asynccontextmanager
 
 from msgspec.structs import replace
@@ -24,7 +25,7 @@ from swarmpy.worker.network.peers.overlay import (
 from swarmpy.worker.network.view import NetworkView
 from swarmpy.worker.network.wiring import NetworkLink, TaskNetworkConfig
 from tests.support.clock import FakeClock
-from tests.support.peer_monitor import OWN, B, C, running
+from tests.support.peer_monitor import MANY, OWN, B, C, running
 
 FRONT = NetworkRow("front", subnet="10.1.0.0/24")
 TO_B, TO_C = (OverlayPath(node.node_id, node.address, OverlayKind.PLAIN) for node in (B, C))
@@ -116,3 +117,17 @@ async def test_many_paths_are_tested_in_turn(tmp_path):
     async with monitored(tmp_path, dict.fromkeys(paths, True)) as (rig, tester):
         await rig.clock.advance(2 * TEST_INTERVAL_S + 1)
         assert [path for path, _ in tester.tests] == paths
+
+
+async def test_paths_to_idle_peers_take_turns_unless_they_are_blocked(tmp_path):
+    idle = [OverlayPath(node.node_id, node.address, OverlayKind.PLAIN) for node in MANY[:12]]
+    async with monitored(tmp_path, dict.fromkeys((TO_B, *idle), True)) as (rig, tester):
+        await rig.grow_idle()
+        rig.idle.remove(B.address)
+        await rig.clock.advance(3 * TEST_INTERVAL_S)
+        assert Counter(path for path, _ in tester.tests) == {TO_B: 3, **dict.fromkeys(idle, 1)}
+        tester.results[idle[0]] = False
+        await rig.clock.advance(TEST_INTERVAL_S)
+        tester.results[idle[0]] = True
+        await rig.clock.advance(1)
+        assert tester.changes == [{idle[0].node_id}, set()]
