@@ -30,7 +30,10 @@ _LOCAL_ERRORS: Final = frozenset({errno.EADDRNOTAVAIL, errno.EADDRINUSE, errno.E
 
 
 def hide_handshake(sock: socket.socket) -> None:
-    """Delay the handshake's final ACK, so that a probe is reset before a listening program sees a connection."""
+    """Delay the handshake's final ACK, so that a probe is reset before a listening program sees a connection.
+
+    This also marks the socket's packets, so that they do not count as traffic to a peer.
+    """
     sock.setsockopt(socket.IPPROTO_IP, socket.IP_TTL, PROBE_TTL)
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_QUICKACK, 0)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET)
