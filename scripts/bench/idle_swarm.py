@@ -3,7 +3,7 @@
     python -m scripts.bench idle_swarm [--nodes 5 20] [--seconds 60] [--mesh] [--service]
 
 Each figure is the median of a swarm's workers, and counts all of a node's processes, and packets in both directions.
-With `--service`, a global service publishes a port, and gets no requests. Needs root, and about three minutes.
+With `--service`, a global service publishes a port, and gets no requests. Needs root, and about five minutes.
 """
 
 from __future__ import annotations
@@ -12,27 +12,42 @@ import argparse
 import asyncio
 import contextlib
 import os
+import statistics
 import sys
 from pathlib import Path
 
 from scripts.bench.idle import cpu_s, environment, reaped_children_cpu_s
 from scripts.bench.real_nodes import grow
-from scripts.bench.report import median, print_table, report
+from scripts.bench.report import print_table, report
 from scripts.cluster import Cluster, Namespaces, Node
 from swarmpy.model.cluster.cluster import ClusterSpec
 from swarmpy.model.networking.mesh import MeshSpec
 from swarmpy.worker.network.peers.faults import TEST_INTERVAL_S
 
 
-def read_counters(node: Node) -> tuple[int, float]:
+def read_counters(node: Node) -> tuple[float, float]:
     """Return a node's packets and its CPU time in seconds so far."""
     worker = node.pid("worker")
     fields = Path(f"/proc/{worker}/net/dev").read_text().partition("eth0:")[2].split()
     return int(fields[1]) + int(fields[9]), cpu_s(node.processes()) + reaped_children_cpu_s(worker)
 
 
-async def measure(args: argparse.Namespace) -> list[tuple[int, float, float]]:
-    """Return each swarm's size, and its workers' packets a second and percentage of a core."""
+async def sample(swarms: list[list[Node]], seconds: float) -> None:
+    """Print the figures of two swarms' workers."""
+    before = {node: read_counters(node) for workers in swarms for node in workers}
+    await asyncio.sleep(seconds)
+    after = {node: read_counters(node) for node in before}
+
+    def rate(workers: list[Node], counter: int) -> float:
+        return statistics.median(after[node][counter] - before[node][counter] for node in workers) / seconds
+
+    small, large = ((len(workers) + 1, rate(workers, 0), 100 * rate(workers, 1)) for workers in swarms)
+    print_table(["nodes", "packets a second", "% of a core"], [small, large])
+    report("idle_swarm_packets", large[1] / small[1], None, "times", small=small[0], large=large[0])
+    report("idle_swarm_cpu", large[2] / small[2], None, "times", small=small[0], large=large[0])
+
+
+async def measure(args: argparse.Namespace) -> None:
     spec = ClusterSpec(mesh=MeshSpec() if args.mesh else None)
     async with contextlib.AsyncExitStack() as stack:
         swarms = []
@@ -44,14 +59,7 @@ async def measure(args: argparse.Namespace) -> list[tuple[int, float, float]]:
                 await cluster.manager.cli(*create, "--", "sh", "-c", "exec busybox httpd -f -p $PORT")
             swarms.append(cluster.workers)
         await asyncio.sleep(max(args.nodes) * TEST_INTERVAL_S)  # a new node tests the MTU of each path
-        before = {node: read_counters(node) for workers in swarms for node in workers}
-        await asyncio.sleep(args.seconds)
-        after = {node: read_counters(node) for node in before}
-
-    def rate(workers: list[Node], counter: int) -> float:
-        return median([after[node][counter] - before[node][counter] for node in workers]) / args.seconds
-
-    return [(len(workers) + 1, rate(workers, 0), 100 * rate(workers, 1)) for workers in swarms]
+        await sample(swarms, args.seconds)
 
 
 def main() -> int:
@@ -64,10 +72,7 @@ def main() -> int:
     if os.geteuid() != 0:
         print("skipped: needs root")
         return 0
-    small, large = asyncio.run(measure(args))
-    print_table(["nodes", "packets a second", "% of a core"], [small, large])
-    report("idle_swarm_packets", large[1] / small[1], None, "times", small=small[0], large=large[0])
-    report("idle_swarm_cpu", large[2] / small[2], None, "times", small=small[0], large=large[0])
+    asyncio.run(measure(args))
     return 0
 
 
