@@ -110,8 +110,6 @@ class ClusterComponents:
         publishing = None if runtime.networks is None else runtime.networks.publishing
         self._traffic = PeerTraffic(node_key(node_env.state_dir))
         self._peers = self._make_peer_monitor()
-        if publishing is not None:
-            publishing.liveness.follow_idle_hosts(lambda: self._peers.idle)
         overlays = None if runtime.networks is None else runtime.networks.overlays
         self._overlays = OverlayMonitor(overlays, self._peers, clock, self._on_blocked_overlays)
         self._peer_faults = PeerFaultFinder(
@@ -126,8 +124,7 @@ class ClusterComponents:
             self._connect_data_plane, clock, rng, tables, publishing, on_shared_ports
         )
         self.edge = self._make_edge(runtime, identity.node_id)
-        if runtime.networks is not None:
-            runtime.networks.lost_tasks.subscribe(self.edge.set_unresponsive)
+        self._connect_networks()
         dial = partial(self.credentials.dial, ping_s=PING_S)
         self._tunnels = TunnelRunner(dial, api, self._report_tunnel, relay_to=self._relay_to)
         tasks_dir = self._node_env.state_dir / "tasks"
@@ -170,6 +167,13 @@ class ClusterComponents:
         contacted = ContactedPeers(self._node_env.state_dir / "run" / "contacted-peers")
         idle_among = self._traffic.idle_among
         return PeerMonitor(node_id, source, PeerProber, idle_among, contacted, self._clock, self._on_unreachable_nodes)
+
+    def _connect_networks(self) -> None:
+        """Connect the node's networks, which outlive a membership, to this one's routes and peers."""
+        if (networks := self._runtime.networks) is not None:
+            networks.lost_tasks.subscribe(self.edge.set_unresponsive)
+            if networks.publishing is not None:
+                networks.publishing.liveness.follow_idle_hosts(lambda: self._peers.idle)
 
     def _make_session(self, rng: random.Random, runtime: TaskRuntime, first_address: str) -> Session:
         # Each of these may be a separate file system.
