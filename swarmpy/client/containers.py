@@ -30,7 +30,7 @@ FILES_TIMEOUT_S: Final = 3600.0
 """The timeout of calls that read all of a container's files."""
 COMMIT_TIMEOUT_S: Final = FILES_TIMEOUT_S
 START_TIMEOUT_S: Final = 90.0
-COPY_BYTES: Final = 256 * 1024
+COPY_BYTES: Final = 1024 * 1024
 M = TypeVar("M", bound=Model)
 
 

@@ -6,11 +6,10 @@ import os
 import posixpath
 import stat
 import sys
-import threading
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
@@ -23,7 +22,6 @@ if TYPE_CHECKING:
     from swarmpy.client import Client
     from swarmpy.client.containers import Containers
 
-_CHUNK_BYTES: Final = 256 * 1024
 _STDIO: Final = "-"
 
 
@@ -90,11 +88,12 @@ def copy_files(
         if from_ref:
             await _copy_from_container(session, containers, ref, path, to_path, owners=owners, follow=follow)
         elif local is None:
-            chunks = stream_from_thread(lambda out: _copy_stream(sys.stdin.buffer, out))
-            await remote.upload(path, chunks, owners=owners)
+            from swarmpy.client.images import pieces_of
+
+            await remote.upload(path, pieces_of(sys.stdin.buffer, "standard input"), owners=owners)
         else:
             directory, name = await _resolve_container_destination(containers, ref, path, local)
-            await remote.upload(directory, stream_from_thread(lambda out: _pack(local.path, name, out)), owners=owners)
+            await remote.upload(directory, pack_chunks(local.path, name), owners=owners)
 
     session.run(work)
 
@@ -213,43 +212,30 @@ async def _resolve_container_destination(
     return posixpath.split(absolute_path)
 
 
-def _pack(local_path: Path, name: str, out: IO[bytes]) -> None:
-    from swarmpy.util.archive import tar
-
-    tar.pack(local_path, name, out)
-
-
-def _copy_stream(source: IO[bytes], out: IO[bytes]) -> None:
-    while chunk := source.read(_CHUNK_BYTES):
-        out.write(chunk)
-
-
-async def stream_from_thread(write: Callable[[IO[bytes]], None]) -> AsyncIterator[bytes]:
-    """Run `write` in a thread and yield its output in chunks."""
+async def pack_chunks(local_path: Path, name: str) -> AsyncIterator[bytes]:
+    """Yield a tar archive of local files, whose top entry is `name`, in chunks that each fill a request."""
     import asyncio
 
-    read_fd, write_fd = os.pipe()
-    failed: list[BaseException] = []
+    from swarmpy.client.containers import COPY_BYTES
+    from swarmpy.util.archive import tar
 
-    def work() -> None:
-        try:
-            with os.fdopen(write_fd, "wb", buffering=_CHUNK_BYTES) as out:
-                write(out)
-        except BrokenPipeError:
-            pass  # the reader stopped and reports its own error
-        except BaseException as error:  # noqa: BLE001 - carried to whoever reads
-            failed.append(error)
-
-    thread = threading.Thread(target=work, name="pack", daemon=True)
-    thread.start()
+    pieces = tar.iter_pack(local_path, name)
     try:
-        with os.fdopen(read_fd, "rb") as source:  # buffered, so that a chunk is larger than the pipe
-            while chunk := await asyncio.to_thread(source.read, _CHUNK_BYTES):
-                yield chunk
-    finally:
-        await asyncio.to_thread(thread.join)
-    if failed:
-        raise _to_copy_error(failed[0])
+        while chunk := await asyncio.to_thread(_join_next, pieces, COPY_BYTES):
+            yield chunk
+    except OSError as error:
+        raise _to_copy_error(error) from error
+
+
+def _join_next(pieces: Iterator[bytes], min_bytes: int) -> bytes:
+    """Return the next pieces as one chunk, which is shorter than `min_bytes` only at the end."""
+    taken, size_bytes = [], 0
+    for piece in pieces:
+        taken.append(piece)
+        size_bytes += len(piece)
+        if size_bytes >= min_bytes:
+            break
+    return b"".join(taken)
 
 
 async def _unpack_file(chunks: AsyncIterator[bytes], local_path: Path, *, rename: str, owners: bool) -> None:
@@ -287,10 +273,8 @@ async def _unpack(chunks: AsyncIterator[bytes], local_path: Path, *, rename: str
     await unpacking
 
 
-def _to_copy_error(error: BaseException) -> BaseException:
-    if isinstance(error, OSError):
-        return SwarmError(
-            Code.FAILED_PRECONDITION,
-            f"cannot copy {error.filename2 or error.filename or 'files'}: {(error.strerror or str(error)).lower()}",
-        )
-    return error
+def _to_copy_error(error: OSError) -> SwarmError:
+    return SwarmError(
+        Code.FAILED_PRECONDITION,
+        f"cannot copy {error.filename2 or error.filename or 'files'}: {(error.strerror or str(error)).lower()}",
+    )

@@ -119,10 +119,9 @@ def import_(session: Session, name: str, file: str, detach: bool, node: str, yes
 
 
 def _pack_directory(directory: Path) -> AsyncIterator[bytes]:
-    from swarmpy.cli.container.copy import stream_from_thread
-    from swarmpy.util.archive import tar
+    from swarmpy.cli.container.copy import pack_chunks
 
-    return stream_from_thread(lambda out: tar.pack(directory.resolve(), ".", out))
+    return pack_chunks(directory.resolve(), ".")
 
 
 @click.command()

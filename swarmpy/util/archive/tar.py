@@ -12,9 +12,10 @@ import io
 import itertools
 import os
 import posixpath
+import shutil
 import stat
 import tarfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import IO, Final, cast
 
@@ -43,7 +44,14 @@ def top_entry_name(path: str) -> str:
 
 
 def pack(path: Path, name: str, out: IO[bytes]) -> None:
-    """Write a file or directory tree to `out` as a tar archive whose top entry is `name`.
+    """Write the archive of `iter_pack` to `out`."""
+    with contextlib.closing(iter_pack(path, name)) as pieces:
+        for piece in pieces:
+            out.write(piece)
+
+
+def iter_pack(path: Path, name: str) -> Generator[bytes, None, None]:
+    """Yield a file or directory tree as the pieces of a tar archive whose top entry is `name`.
 
     An empty `name` omits the directory itself and makes entry names relative to it. Sockets are skipped, and so are
     files that disappear during packing.
@@ -73,8 +81,8 @@ def pack(path: Path, name: str, out: IO[bytes]) -> None:
             stack.append((entry, entry_name, _names_if_present(Path(entry))))
         with data or contextlib.nullcontext():
             if entry_name:
-                _write_entry(out, info, data, seen)
-    out.write(bytes(2 * tarfile.BLOCKSIZE))
+                yield from _entry_pieces(info, data, seen)
+    yield bytes(2 * tarfile.BLOCKSIZE)
 
 
 def _names_if_present(directory: Path) -> Iterator[str]:
@@ -92,10 +100,8 @@ def _open_without_following(path: str, _flags: int) -> int:
     return os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
 
 
-def _write_entry(
-    out: IO[bytes], info: tarfile.TarInfo, data: io.FileIO | None, seen: dict[tuple[int, int], str]
-) -> None:
-    """Write one entry. A file that grows meanwhile is truncated, and one that shrinks is padded with zeros.
+def _entry_pieces(info: tarfile.TarInfo, data: io.FileIO | None, seen: dict[tuple[int, int], str]) -> Iterator[bytes]:
+    """Yield one entry. A file that grows meanwhile is truncated, and one that shrinks is padded with zeros.
 
     `TarFile.addfile` would copy the data several times, in pieces of 10 kB.
     """
@@ -106,13 +112,14 @@ def _write_entry(
             info.size = status.st_size
         else:
             info.type, info.linkname = tarfile.LNKTYPE, first
-    out.write(info.tobuf(tarfile.PAX_FORMAT))
+    yield info.tobuf(tarfile.PAX_FORMAT)
     remaining_bytes = info.size
     while data is not None and remaining_bytes:
         wanted_bytes = min(remaining_bytes, _CHUNK_BYTES)
-        out.write(chunk := data.read(wanted_bytes) or bytes(wanted_bytes))
+        chunk = data.read(wanted_bytes) or bytes(wanted_bytes)
+        yield chunk
         remaining_bytes -= len(chunk)
-    out.write(bytes(-info.size % tarfile.BLOCKSIZE))
+    yield bytes(-info.size % tarfile.BLOCKSIZE)
 
 
 def build_tar_info(path: Path | str, name: str, status: os.stat_result) -> tarfile.TarInfo:
@@ -176,6 +183,35 @@ class _HeaderLimitReader(io.RawIOBase):
         return offset
 
 
+class _ForwardReader(io.RawIOBase):
+    """A buffered stream, such as a pipe, as a file that can seek forward.
+
+    tarfile's own stream mode, `r|`, would read it in pieces of 10 kB, and copy all data twice more.
+    """
+
+    def __init__(self, stream: IO[bytes]) -> None:
+        self._stream = stream
+        self._position = 0
+
+    def read(self, size: int = -1) -> bytes:
+        if size < 0:  # only a malformed header asks for the whole stream
+            raise tarfile.ReadError("an entry has a negative size")
+        data = self._stream.read(size)
+        self._position += len(data)
+        return data
+
+    def tell(self) -> int:
+        return self._position
+
+    def seek(self, offset: int, _whence: int = os.SEEK_SET) -> int:
+        if offset < self._position:
+            raise tarfile.ReadError("an entry overlaps the previous one")
+        while self._position < offset:
+            if not self.read(min(offset - self._position, _CHUNK_BYTES)):
+                raise tarfile.ReadError("unexpected end of data")
+        return offset
+
+
 def unpack(
     source: IO[bytes],
     target: Path,
@@ -201,22 +237,25 @@ def unpack(
             replace a file or symlink; NOT_SUPPORTED, an entry is a device.
         OSError: a file cannot be written.
     """
-    extractor = _Extractor(target, rename, owners=owners, links=links, replace=replace)
+    extractor = Extractor(target, rename, owners=owners, links=links, replace=replace)
     try:
-        with UntrustedTar.open(fileobj=source, mode="r|") as archive:
+        with UntrustedTar(fileobj=_ForwardReader(source)) as archive:
             for info in archive:
                 info.uid, info.gid = owner or (info.uid, info.gid)
-                extractor.extract(archive, info)
+                extractor.extract(info, None if info.islnk() or info.issym() else archive.extractfile(info))
                 clear_member_cache(archive)
     except tarfile.TarError as error:
         raise invalid(f"the input is not a tar archive, or is truncated: {error}") from error
+    source.read(tarfile.RECORDSIZE)  # the trailer and its padding, or their sender would get a broken pipe
     extractor.finish()
 
 
-class _Extractor:
-    """The state of one extraction into a directory."""
+class Extractor:
+    """Creates untrusted entries in a directory, with the options and the errors of `unpack`. Call `finish` last."""
 
-    def __init__(self, target: Path, rename: str, *, owners: bool, links: bool, replace: bool) -> None:
+    def __init__(
+        self, target: Path, rename: str = "", *, owners: bool, links: bool = False, replace: bool = False
+    ) -> None:
         self._target = target
         self._rename = rename
         self._owners = owners
@@ -225,7 +264,10 @@ class _Extractor:
         self._checked_directories = {target, *target.parents}
         self._directories: list[tuple[Path, tarfile.TarInfo]] = []
 
-    def extract(self, archive: tarfile.TarFile, info: tarfile.TarInfo) -> None:
+    def extract(self, info: tarfile.TarInfo, data: IO[bytes] | None) -> None:
+        """Create one entry. A regular file gets all that can be read from `data`."""
+        if "\0" in info.name + info.linkname:
+            raise invalid(f"the archive's entry {info.name!r} has a NUL character in its name or its link")
         destination = self._destination_path(info.name)
         if destination is None:
             return
@@ -251,7 +293,7 @@ class _Extractor:
         elif info.islnk():
             self._create_hard_link(destination, info.linkname)
         else:
-            _write_file(archive, info, destination)
+            _write_file(info, data, destination)
             self._apply_metadata(destination, info)
 
     def finish(self) -> None:
@@ -321,11 +363,10 @@ def _path_conflict_error(destination: Path, found: str) -> SwarmError:
     return invalid(f"cannot overwrite a {found} with the directory {destination}: remove it first")
 
 
-def _write_file(archive: tarfile.TarFile, info: tarfile.TarInfo, destination: Path) -> None:
+def _write_file(info: tarfile.TarInfo, data: IO[bytes] | None, destination: Path) -> None:
     if info.isfifo():
         os.mkfifo(destination)
         return
-    data = archive.extractfile(info)
     with open(os.open(destination, _CREATE_FLAGS, 0o600), "wb") as file:  # noqa: PTH123 (PTH has no way to open a descriptor)
-        while data is not None and (chunk := data.read(_CHUNK_BYTES)):
-            file.write(chunk)
+        if data is not None:
+            shutil.copyfileobj(data, file)  # with a larger buffer, malloc would get new pages for each read

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from swarmpy.cli.container.copy import CopyEndpoint, copy_files, cp
+from swarmpy.cli.container.copy import CopyEndpoint, copy_files, cp, pack_chunks
 from swarmpy.cli.session import Session
 from swarmpy.client.containers import FileStat
 from swarmpy.errors import Code, SwarmError
@@ -111,6 +111,11 @@ def test_interrupted_download_keeps_the_existing_file(tmp_path: Path) -> None:
         copy_files(session, "web:/new", f"{tmp_path}/backup", locate, owners=False, follow=False)
     assert (tmp_path / "backup").read_text() == "old"
     assert {path.name for path in tmp_path.iterdir()} == {"new", "backup"}
+
+
+async def test_file_that_cannot_be_packed_is_named(tmp_path: Path) -> None:
+    with pytest.raises(SwarmError, match=r"cannot copy .*/gone: no such file"):
+        await anext(pack_chunks(tmp_path / "gone", "gone"))
 
 
 def test_special_file_is_not_replaced(tmp_path: Path) -> None:

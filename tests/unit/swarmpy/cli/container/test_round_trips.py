@@ -5,12 +5,13 @@ from __future__ import annotations
 import asyncio
 import io
 from collections.abc import Callable, Coroutine
+from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 from click.testing import CliRunner
 
-from swarmpy.cli.container.copy import stream_from_thread
+from swarmpy.cli.container.copy import pack_chunks
 from swarmpy.cli.container.inspect import inspect
 from swarmpy.cli.session import Session
 from swarmpy.client.containers import COPY_BYTES
@@ -56,6 +57,7 @@ def test_inspect_reads_the_node_once_for_all_containers() -> None:
     assert (shown, node.calls) == ("overlayfs /volumes/data\n" * 3, ["volumes", "info"])
 
 
-async def test_small_writes_are_sent_in_full_chunks() -> None:
-    chunks = stream_from_thread(lambda out: out.writelines([bytes(512)] * (3 * COPY_BYTES // 512 + 1)))
-    assert [len(chunk) async for chunk in chunks] == [COPY_BYTES, COPY_BYTES, COPY_BYTES, 512]
+async def test_small_files_are_sent_in_full_chunks(tmp_path: Path) -> None:
+    for number in range(2 * 16):
+        (tmp_path / str(number)).write_bytes(bytes(COPY_BYTES // 16 - 512))  # its header has 512 bytes
+    assert [len(chunk) async for chunk in pack_chunks(tmp_path, "")] == [COPY_BYTES, COPY_BYTES, 1024]

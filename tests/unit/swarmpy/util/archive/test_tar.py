@@ -130,6 +130,52 @@ def test_large_file_is_packed_in_large_writes(tmp_path: Path) -> None:
     assert sum(sizes) > 4 << 20 and len(sizes) < 10
 
 
+def test_large_file_is_unpacked_in_large_reads(tmp_path: Path) -> None:
+    sizes = []
+
+    class Counting(io.BytesIO):
+        def read(self, size: int | None = -1, /) -> bytes:
+            sizes.append(len(data := super().read(size)))
+            return data
+
+    tar.unpack(Counting(hostile(("large", {}), data=bytes(4 << 20)).getvalue()), tmp_path)
+    assert sum(sizes) > 4 << 20 and len(sizes) < 100
+
+
+@pytest.mark.parametrize("kept_bytes", [100, 512, 700, 1513, 2047])
+def test_truncated_entry_is_rejected(tmp_path: Path, kept_bytes: int) -> None:
+    archive = hostile(("first", {}), ("second", {}), data=bytes(1025)).getvalue()
+    with pytest.raises(SwarmError, match="is truncated"):
+        tar.unpack(io.BytesIO(archive[:kept_bytes]), tmp_path)
+
+
+@pytest.mark.parametrize("kind", [tarfile.REGTYPE, tarfile.GNUTYPE_LONGNAME])
+def test_negative_size_neither_rewinds_nor_reads_the_whole_stream(tmp_path: Path, kind: bytes) -> None:
+    info = tarfile.TarInfo("negative")
+    info.type, info.size = kind, -1024
+    source = io.BytesIO(info.tobuf(tarfile.GNU_FORMAT) + bytes(100_000))
+    with pytest.raises(SwarmError, match="not a tar archive"):
+        tar.unpack(source, tmp_path)
+    assert source.tell() <= 1024
+
+
+def test_trailer_and_padding_are_read(tmp_path: Path) -> None:
+    tar.unpack(source := hostile(("file", {})), tmp_path)
+    assert source.read() == b""
+
+
+def test_sparse_file_is_unpacked_with_its_holes_as_zeros(tmp_path: Path) -> None:
+    headers = {"GNU.sparse.map": "10,2,20,2", "GNU.sparse.size": "30"}
+    tar.unpack(hostile(("holes", {"pax_headers": headers}), ("next", {}), data=b"abcd"), tmp_path)
+    assert (tmp_path / "holes").read_bytes() == bytes(10) + b"ab" + bytes(8) + b"cd" + bytes(8)
+    assert (tmp_path / "next").read_bytes() == b"abcd"
+
+
+def test_name_with_a_nul_character_is_rejected(tmp_path: Path) -> None:
+    with pytest.raises(SwarmError, match="has a NUL character"):
+        tar.unpack(hostile(("name", {"pax_headers": {"path": "a\0b"}})), tmp_path)
+
+
 def test_packing_a_missing_path_fails(tmp_path: Path) -> None:
     with pytest.raises(FileNotFoundError):
         tar.pack(tmp_path / "absent", "absent", io.BytesIO())
