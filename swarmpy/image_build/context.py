@@ -26,14 +26,19 @@ async def receive_context(chunks: AsyncIterator[bytes], context: Path) -> None:
     with tempfile.TemporaryFile(dir=context.parent) as archive_file:
         async for chunk in decompress_stream(chunks):
             await asyncio.to_thread(archive_file.write, chunk)
-        await asyncio.to_thread(extract_context, archive_file, context)
+        await asyncio.to_thread(_extract_context, archive_file, context)
 
 
-def extract_context(archive_file: IO[bytes], context: Path) -> None:
+def _extract_context(archive_file: IO[bytes], context: Path) -> None:
     """Extract the tar archive in the file `archive_file` into the new directory `context`."""
     context.mkdir()
     archive_file.seek(0)
-    tar.unpack(archive_file, context, owners=os.geteuid() == 0)  # only root can chown
+    tar.unpack(archive_file, context, owners=can_keep_owners())
+
+
+def can_keep_owners() -> bool:
+    """Return whether a context's files get the owners that the client reports. Only root can chown."""
+    return os.geteuid() == 0
 
 
 def change_digest(path: Path) -> str:

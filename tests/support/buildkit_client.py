@@ -66,7 +66,7 @@ class SessionFiles(FileSyncServicer, SecretsServicer, SSHServicer, UploadService
             if (not wanted or any(_is_on_path(name, pattern) for pattern in wanted)) and not ignored_by(name, ignored)
         ]
         for path in paths:
-            yield Packet(stat=_stat(path, names[path]))
+            yield Packet(stat=describe_file(path, names[path]))
         yield Packet()
         async for packet in requests:
             if packet.kind == Packet.FIN:
@@ -134,7 +134,7 @@ def _is_on_path(name: str, pattern: str) -> bool:
     return all(map(fnmatch.fnmatchcase, name.split("/"), pattern.split("/")))
 
 
-def _stat(path: Path, name: str) -> session_pb2.Stat:
+def describe_file(path: Path, name: str) -> session_pb2.Stat:
     status = path.lstat()
     kind = _DIRECTORY if path.is_dir() and not path.is_symlink() else _LINK if path.is_symlink() else 0
     return session_pb2.Stat(

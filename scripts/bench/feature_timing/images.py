@@ -37,7 +37,7 @@ class _Version:
 
 
 async def builds(bench: Bench) -> None:
-    """`COPY` of a directory: with no cache, and after an edit for a later step. At last, nno step reads it."""
+    """`COPY` of a directory: with no cache, and after an edit for a later step. At last, no step reads it."""
     environ = {**buildah_storage(bench.scratch), "DOCKER_CONFIG": str(config_directory()), "DOCKER_BUILDKIT": "1"}
     bench.ours.node.environ |= environ
     await bench.ours.node.restart()

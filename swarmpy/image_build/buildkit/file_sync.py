@@ -1,13 +1,16 @@
-"""Receives a directory over BuildKit's file sync protocol and writes it as a tar archive, for safe extraction."""
+"""Receives a directory over BuildKit's file sync protocol. The entries are as untrusted as a tar archive's."""
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import io
 import os
 import stat
 import tarfile
-from collections.abc import AsyncIterator, Iterator, Sequence
+import tempfile
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
+from pathlib import Path
 from typing import IO, TYPE_CHECKING, Any, Final, NoReturn
 
 import grpc.aio
@@ -15,6 +18,9 @@ import grpc.aio
 from swarmpy.errors import Code, SwarmError, invalid, precondition
 from swarmpy.image_build.buildkit.api import session_pb2 as pb
 from swarmpy.image_build.buildkit.api.session_pb2_grpc import FileSyncStub
+from swarmpy.image_build.context import can_keep_owners
+from swarmpy.util.aio.cancellation import run_all, run_to_completion
+from swarmpy.util.archive.tar import Extractor
 
 if TYPE_CHECKING:
     Call = grpc.aio.StreamStreamCall[pb.Packet, pb.Packet]
@@ -22,7 +28,6 @@ if TYPE_CHECKING:
 BATCH_BYTES: Final = 4 * 1024 * 1024
 """Files are requested in batches of up to this size, to avoid one round trip per file."""
 BATCH_FILES: Final = 256
-_BLOCK_BYTES: Final = tarfile.BLOCKSIZE
 
 GO_MODE_DIR: Final = 1 << 31
 GO_MODE_SYMLINK: Final = 1 << 27
@@ -32,9 +37,9 @@ _UNSUPPORTED_MODES: Final = 1 << 26 | 1 << 24 | 1 << 19  # Go mode bits of devic
 
 
 async def receive(
-    channel: grpc.aio.Channel, name: str, out: IO[bytes], *, only: Sequence[str] = (), exclude: Sequence[str] = ()
+    channel: grpc.aio.Channel, name: str, target: Path, *, only: Sequence[str] = (), exclude: Sequence[str] = ()
 ) -> None:
-    """Fetch a directory from the client and write it to `out` as a tar archive.
+    """Fetch a directory from the client into the new directory `target`.
 
     Args:
         name: the client's name for the directory.
@@ -44,18 +49,26 @@ async def receive(
     Raises:
         SwarmError: the client violates the protocol (INVALID_ARGUMENT) or reports an error.
         grpc.RpcError: the session has ended or has no such directory.
+        OSError: a file cannot be written.
     """
     metadata = (
         ("dir-name", name),
         *(("followpaths", _wildcard(path)) for path in only),
         *(("exclude-patterns", pattern) for pattern in exclude),
     )
+    await asyncio.to_thread(target.mkdir)
+    extractor = Extractor(target, owners=can_keep_owners())
     call: Call = FileSyncStub(channel).DiffCopy(metadata=metadata)
     try:
         entries = [entry async for entry in _read_entries(call)]
         for batch in _batches(entries):
-            await _fetch_batch(call, entries, batch, out)
-        await asyncio.to_thread(out.write, bytes(2 * _BLOCK_BYTES))
+            if len(batch) == 1 and _has_data(entries[batch.start]):  # the file may be too large for memory
+                with tempfile.TemporaryFile(dir=target.parent) as spool:
+                    await _fetch_file(call, batch.start, spool)
+                    await _extract(extractor, entries, batch, {batch.start: spool})
+            else:
+                await _extract(extractor, entries, batch, await _fetch_batch(call, entries, batch))
+        await asyncio.to_thread(extractor.finish)
         await send_packet(call, pb.Packet(kind=pb.Packet.FIN))
         while (await read_packet(call)).kind != pb.Packet.FIN:
             pass
@@ -85,64 +98,61 @@ def _batches(entries: Sequence[pb.Stat]) -> Iterator[range]:
         yield range(start, len(entries))
 
 
-async def _fetch_batch(call: Call, entries: Sequence[pb.Stat], batch: range, out: IO[bytes]) -> None:
-    """Fetch the entries whose indexes are in `batch`, and write them in order to the tar archive `out`.
+async def _fetch_batch(call: Call, entries: Sequence[pb.Stat], batch: range) -> dict[int, io.BytesIO]:
+    """Return the content of the regular files whose indexes are in `batch`. It may have changed since the listing."""
+    contents = {number: io.BytesIO() for number in batch if _has_data(entries[number])}
+    await run_all((_request_files(call, list(contents)), _read_files(call, entries, contents)))
+    return contents
 
-    Each tar header gets the size that was actually received, since a file may have changed after it was listed.
-    """
-    wanted = [number for number in batch if _has_data(entries[number])]
-    for number in wanted:
-        await send_packet(call, pb.Packet(kind=pb.Packet.REQ, id=number))
-    if len(batch) == 1 and wanted:
-        await _stream_file(call, entries[batch.start], out)
-        return
-    data = {number: bytearray() for number in wanted}
-    pending = set(wanted)
+
+async def _request_files(call: Call, numbers: Sequence[int]) -> None:
+    """Request files while the first ones arrive, so that a loop iteration serves both directions."""
+    with contextlib.suppress(asyncio.InvalidStateError):  # the client ended the call; the reader raises its error
+        for number in numbers:
+            await call.write(pb.Packet(kind=pb.Packet.REQ, id=number))
+
+
+async def _read_files(call: Call, entries: Sequence[pb.Stat], contents: Mapping[int, io.BytesIO]) -> None:
+    pending = set(contents)
     while pending:
         packet = await read_packet(call)
         if packet.id not in pending:
             raise invalid(f"the client sent data for entry {packet.id}, which was not requested")
-        data[packet.id] += packet.data
-        if not packet.data:
+        if not contents[packet.id].write(packet.data):
             pending.remove(packet.id)
-            entries[packet.id].size = len(data[packet.id])
-        elif len(data[packet.id]) > entries[packet.id].size + BATCH_BYTES:
-            raise _file_changed_error(entries[packet.id])
-    chunks = [chunk for number in batch for chunk in _tar_chunks(entries[number], data.get(number, b""))]
-    await asyncio.to_thread(out.write, b"".join(chunks))
+        elif contents[packet.id].tell() > entries[packet.id].size + BATCH_BYTES:
+            path = os.fsdecode(entries[packet.id].path)
+            raise precondition(f"{path} grew while it was being sent: build again when it is complete")
 
 
-async def _stream_file(call: Call, entry: pb.Stat, out: IO[bytes]) -> None:
-    """Stream one file to the archive without buffering it, then correct the size in its header."""
-    start, head = out.tell(), _tar_header(entry)
-    await asyncio.to_thread(out.write, head)
-    entry.size = 0
+async def _fetch_file(call: Call, number: int, out: IO[bytes]) -> None:
+    """Write the content of one entry to `out`. A packet has only 32 KiB, too little for a call in a thread."""
+    await send_packet(call, pb.Packet(kind=pb.Packet.REQ, id=number))
+    unwritten = bytearray()
     while data := (await read_packet(call)).data:
-        await asyncio.to_thread(out.write, data)
-        entry.size += len(data)
-    await asyncio.to_thread(out.write, bytes(-entry.size % _BLOCK_BYTES))
-    final_header = _tar_header(entry)
-    if len(final_header) != len(head):
-        raise _file_changed_error(entry)
-    out.seek(start)
-    out.write(final_header)
-    out.seek(0, io.SEEK_END)
+        unwritten += data
+        if len(unwritten) >= BATCH_BYTES:
+            await asyncio.to_thread(out.write, unwritten)
+            unwritten = bytearray()
+    await asyncio.to_thread(out.write, unwritten)
 
 
-def _file_changed_error(entry: pb.Stat) -> SwarmError:
-    return precondition(f"{os.fsdecode(entry.path)} grew while it was being sent: build again when it is complete")
+async def _extract(
+    extractor: Extractor, entries: Sequence[pb.Stat], batch: range, contents: Mapping[int, IO[bytes]]
+) -> None:
+    """Create the entries whose indexes are in `batch`. No file appears after a cancelled build has cleaned up."""
+
+    def work() -> None:
+        for content in contents.values():
+            content.seek(0)
+        for number in batch:
+            if not entries[number].mode & _UNSUPPORTED_MODES:
+                extractor.extract(_tar_info(entries[number]), contents.get(number))
+
+    await run_to_completion(asyncio.to_thread(work))
 
 
-def _tar_chunks(entry: pb.Stat, data: bytes | bytearray) -> Iterator[bytes]:
-    if entry.mode & _UNSUPPORTED_MODES:
-        return
-    yield _tar_header(entry)
-    if _has_data(entry):
-        yield bytes(data)
-        yield bytes(-entry.size % _BLOCK_BYTES)
-
-
-def _tar_header(entry: pb.Stat) -> bytes:
+def _tar_info(entry: pb.Stat) -> tarfile.TarInfo:
     info = tarfile.TarInfo(os.fsdecode(entry.path))
     kinds = [kind for bit, kind in _TYPES.items() if entry.mode & bit]
     info.type = kinds[0] if kinds else tarfile.LNKTYPE if entry.linkname else tarfile.REGTYPE
@@ -150,8 +160,7 @@ def _tar_header(entry: pb.Stat) -> bytes:
     info.uid, info.gid = entry.uid, entry.gid
     info.mtime = entry.mod_time // 10**9
     info.linkname = os.fsdecode(entry.linkname)
-    info.size = entry.size if _has_data(entry) else 0
-    return info.tobuf(tarfile.PAX_FORMAT, "utf-8", "surrogateescape")
+    return info
 
 
 def _has_data(entry: pb.Stat) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import tempfile
 from collections.abc import AsyncIterator, Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -20,7 +19,7 @@ from swarmpy.image_build.buildkit.api.session_pb2_grpc import AuthStub
 from swarmpy.image_build.buildkit.api.ssh_pb2_grpc import SSHStub
 from swarmpy.image_build.buildkit.api.upload_pb2_grpc import UploadStub
 from swarmpy.image_build.buildkit.waitable_names import WaitableNameTable
-from swarmpy.image_build.context import extract_context, receive_context
+from swarmpy.image_build.context import receive_context
 from swarmpy.model.workload.service import RegistryAuth
 from swarmpy.registry.docker_config import server_key
 from swarmpy.registry.reference import parse_reference
@@ -40,10 +39,8 @@ class Session:
         self, name: str, target: Path, *, only: Sequence[str] = (), exclude: Sequence[str] = ()
     ) -> None:
         """Fetch a client directory into the new directory `target`; see `file_sync.receive`."""
-        with tempfile.TemporaryFile(dir=target.parent) as archive_file:
-            with _translate_rpc_errors(f"failed to fetch directory {name!r} from the client"):
-                await file_sync.receive(self._channel, name, archive_file, only=only, exclude=exclude)
-            await asyncio.to_thread(extract_context, archive_file, target)
+        with _translate_rpc_errors(f"failed to fetch directory {name!r} from the client"):
+            await file_sync.receive(self._channel, name, target, only=only, exclude=exclude)
 
     async def fetch_upload(self, name: str, target: Path) -> None:
         """Fetch the archive that the client reads from its stdin, and extract it into the new directory `target`."""

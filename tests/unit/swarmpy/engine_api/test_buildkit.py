@@ -26,6 +26,7 @@ from swarmpy.image_build.buildah import Buildah, OutputCallback
 from swarmpy.image_build.buildkit.build import Builder
 from swarmpy.image_build.buildkit.control import BuildKit
 from swarmpy.image_build.buildkit.session import SessionRegistry
+from tests.support import buildkit_client
 from tests.support.buildah import export_output
 from tests.support.buildkit_client import SessionFiles, attach_session, attach_shared_session, build, grpc_channel
 from tests.support.images import Entry, digest_of, tar_bytes
@@ -301,6 +302,40 @@ async def test_files_that_change_size_arrive_as_sent(
     async with grpc_channel(engine) as channel:
         await build(channel, {})
     assert {name: program.context[name] for name in contents} == contents
+
+
+@pytest.mark.parametrize(
+    ("path", "message"), [("../outside", "escapes the target"), ("link/outside", "cannot overwrite a link")]
+)
+async def test_client_cannot_write_outside_the_context(
+    engine: Path, files: SessionFiles, project: Path, monkeypatch: pytest.MonkeyPatch, path: str, message: str
+) -> None:
+    (project / "link").symlink_to(project.parent)
+    (project / "renamed").write_text("x")
+    describe = buildkit_client.describe_file
+    monkeypatch.setattr(
+        buildkit_client, "describe_file", lambda file, name: describe(file, path if name == "renamed" else name)
+    )
+    async with grpc_channel(engine) as channel:
+        with pytest.raises(grpc.aio.AioRpcError) as refused:
+            await build(channel, {})
+    assert message in (refused.value.details() or "")
+    assert not list(project.parent.rglob("outside"))
+
+
+async def test_client_failure_amid_a_batch_is_reported(engine: Path, files: SessionFiles, project: Path) -> None:
+    for number in range(100):
+        (project / "src" / str(number)).write_text("x")
+
+    def fail(path: Path) -> None:
+        if path.name == "0":
+            raise PermissionError("unreadable")
+
+    files.before_data = fail
+    async with grpc_channel(engine) as channel:
+        with pytest.raises(grpc.aio.AioRpcError) as refused:
+            await build(channel, {})
+    assert "unreadable" in (refused.value.details() or "")
 
 
 async def test_builds_share_directories_through_a_separate_session(
