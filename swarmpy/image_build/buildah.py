@@ -5,11 +5,15 @@ from __future__ import annotations
 import shutil
 from collections.abc import Mapping
 from pathlib import Path
+from typing import Final
 
 from swarmpy.errors import precondition
 from swarmpy.image_build.program import OutputCallback as OutputCallback
 from swarmpy.image_build.program import Program
 from swarmpy.model.cluster.node import RUNC
+
+_GO_GC_PERCENT: Final = "400"
+"""buildah keeps little in memory but allocates buffers for each file, so with Go's default it collects constantly."""
 
 
 class Buildah(Program):
@@ -23,6 +27,7 @@ class Buildah(Program):
         if path is None:
             raise precondition("images are built by buildah, which is not installed: apt-get install buildah")
         own = _without_missing_logins(environ)
+        own.setdefault("GOGC", _GO_GC_PERCENT)
         if runc := shutil.which(RUNC, path=environ.get("PATH")):
             # buildah prefers crun if it is installed, even where crun does not support the machine's cgroups.
             own.setdefault("BUILDAH_RUNTIME", runc)
