@@ -314,9 +314,7 @@ class TaskRuntime:
             # A node with an IPv6 data address has no task networks yet. Keep the mesh in sync anyway, because the mesh
             # can give the node an IPv4 address.
             return () if networking_unsupported_reason() else (self.mesh, *guard)
-        return tuple(
-            t for t in (self.mesh, *guard, self.networks.kernel_sync, self.networks.publishing) if t is not None
-        )
+        return (self.mesh, *guard, *self.networks.balancing_tables)
 
     def set_network_keys(self, ring: KeyRing) -> None:
         """Install the cluster's keys for encrypted networks in the kernel."""

@@ -136,11 +136,10 @@ async def fail_over(swarm: OverlaySwarm, paths: Paths, member_address: str) -> s
         return found.pop()
 
 
-async def restart_worker(node) -> None:
-    """Restart a node's worker, and wait for its session. Until then, it cannot change the kernel's tables."""
-    sessions = node.log().count("session_opened")
+async def restart_worker(node, awaited_event: str) -> None:
+    count = node.log().count(awaited_event)
     await asyncio.to_thread(node.restart_process, "worker")
-    await until(lambda: node.log().count("session_opened") > sessions, what="the new worker has a session")
+    await until(lambda: node.log().count(awaited_event) > count, what=f"the new worker logs {awaited_event}")
 
 
 async def demote_without_quorum(swarm: OverlaySwarm, paths: Paths, primary: str) -> None:
@@ -149,6 +148,8 @@ async def demote_without_quorum(swarm: OverlaySwarm, paths: Paths, primary: str)
         for node in swarm.nodes:
             node.freeze("manager")
             stack.callback(node.thaw)
+        (own_node,) = (node for node in swarm.nodes if node.name == primary)
+        await restart_worker(own_node, "worker_started")  # it gets no endpoints from a manager
         assert await responders(paths) == {primary}
         waiting = {name: stack.enter_context(connect(*paths[name][:3])) for name in ("virtual IP", "kernel")}
         with connect(*paths["virtual IP"][:3]) as sock:
@@ -159,6 +160,7 @@ async def demote_without_quorum(swarm: OverlaySwarm, paths: Paths, primary: str)
             await until(
                 partial(asyncio.to_thread, is_held, *path), what=f"new clients wait on the path {name}", deadline_s=10
             )
+        assert "saved_endpoints_used" in own_node.log()
 
 
 async def test_every_path_follows_the_primary_of_redis():
@@ -187,7 +189,7 @@ async def test_every_path_follows_the_primary_of_redis():
         primary = await fail_over(swarm, through("node2"), addresses["node1"])
 
         # The former primary returns with its claim, and the new one's worker restarts. Neither moves the role.
-        await restart_worker(nodes[primary])
+        await restart_worker(nodes[primary], "session_opened")
 
         async def has_rejoined() -> bool:
             found = await asyncio.gather(roles(nodes["node1"]), roles(nodes[primary]))

@@ -20,6 +20,7 @@ from swarmpy.errors import Code, SwarmError, node_removed, precondition
 from swarmpy.model.cluster.firewall import PortRule
 from swarmpy.model.cluster.host_programs import ProgramUse, faults_for
 from swarmpy.model.cluster.node import NodeSecurity
+from swarmpy.model.networking.endpoints import EndpointsUpdate
 from swarmpy.model.reports.stats_report import MAX_NAME_LENGTH, RECENT_EVICTION_S, StatsReport
 from swarmpy.model.states import NodeRole, TaskState
 from swarmpy.reasons import Reason
@@ -32,6 +33,7 @@ from swarmpy.util.metrics import EventLoopLagMonitor
 from swarmpy.worker.dataplane.client import DataPlaneClient
 from swarmpy.worker.dataplane.dns_client import DNS_PORT, NameServer
 from swarmpy.worker.dataplane.protocol import TASK_NAME_SERVER
+from swarmpy.worker.dataplane.store import load_endpoints
 from swarmpy.worker.firewall.controller import FirewallController
 from swarmpy.worker.firewall.rules import NodeUfwRules, ufw_unsupported_reason
 from swarmpy.worker.machine.host import NodeEnvironment
@@ -52,7 +54,7 @@ from swarmpy.worker.network.peers.probes import PeerProber
 from swarmpy.worker.network.peers.traffic import PeerTraffic
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.edge import RouteUpdateForwarder
-from swarmpy.worker.session.endpoints import EndpointUpdateForwarder
+from swarmpy.worker.session.endpoints import EndpointUpdateForwarder, PublishedPortForwarding
 from swarmpy.worker.session.local_node import SessionCallbacks, SessionHelloInfo
 from swarmpy.worker.session.role import ManagerRejoinWatcher
 from swarmpy.worker.session.session import Session
@@ -115,14 +117,8 @@ class ClusterComponents:
         self._peer_faults = PeerFaultFinder(
             self._peers, partial(measure_mtu, clock=clock), self._overlays.blocked_since_s, clock
         )
-        # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
-        monitors = () if ip_address(node_env.data_addr).is_loopback else (self._peers, self.firewall)
-        on_shared_ports = None if runtime.guard is None else runtime.guard.exclude
         self.reservations = VolumeReservations()
-        tables = (*runtime.kernel_tables, *monitors, *(() if runtime.containers is None else (self.reservations,)))
-        self.endpoints = EndpointUpdateForwarder(
-            self._connect_data_plane, clock, rng, tables, publishing, on_shared_ports
-        )
+        self.endpoints = self._make_endpoints(rng, runtime, publishing)
         self.edge = self._make_edge(runtime, identity.node_id)
         self._connect_networks()
         dial = partial(self.credentials.dial, ping_s=PING_S)
@@ -149,6 +145,22 @@ class ClusterComponents:
         rules = NodeUfwRules.of_node(self._node_env, node_key(self._node_env.state_dir))
         unsupported = ufw_unsupported_reason(self._node_env)
         return FirewallController(node_id, rules, unsupported, control_port, route_rules, self._clock)
+
+    def _make_endpoints(
+        self, rng: random.Random, runtime: TaskRuntime, publishing: PublishedPortForwarding | None
+    ) -> EndpointUpdateForwarder:
+        # A node on a loopback address shares a machine with its peers, so they cannot become unreachable.
+        monitors = () if ip_address(self._node_env.data_addr).is_loopback else (self._peers, self.firewall)
+        on_shared_ports = None if runtime.guard is None else runtime.guard.exclude
+        tables = (*runtime.kernel_tables, *monitors, *(() if runtime.containers is None else (self.reservations,)))
+        balancing = () if runtime.networks is None else runtime.networks.balancing_tables
+
+        async def read_saved() -> EndpointsUpdate:
+            return await asyncio.to_thread(load_endpoints, self._node_env.state_dir)
+
+        return EndpointUpdateForwarder(
+            self._connect_data_plane, self._clock, rng, tables, publishing, on_shared_ports, balancing, read_saved
+        )
 
     def _make_edge(self, runtime: TaskRuntime, node_id: str) -> RouteUpdateForwarder:
         return RouteUpdateForwarder(

@@ -170,6 +170,11 @@ class NodeNetworks:
         probe = partial(task_liveness.probe_ports, source=str(self._config.data_address), clock=self._clock)
         return PortPublisher(addresses, self._clock, probe, DnatRouteRecord(self._dnat_record_path))
 
+    @property
+    def balancing_tables(self) -> tuple[KernelNetworkSync | PortPublisher, ...]:
+        """The receivers of endpoint updates that make the kernel send traffic to tasks."""
+        return (self.kernel_sync,) if self.publishing is None else (self.kernel_sync, self.publishing)
+
     @cached_property
     def overlays(self) -> OverlayProber:
         """The prober of the paths from this node's tasks to those of other nodes."""

@@ -7,7 +7,8 @@ On nodes with task networks, the kernel tables receive the same updates, and a r
 is active in both. A newly started worker then has no endpoints, so it reports revision 0 and receives them all.
 
 The set of nodes that this node cannot reach is also sent to the data plane and the kernel tables. That set has no
-revision, and needs no manager.
+revision, and needs no manager. It can change only a table that has endpoints, so a new worker without a manager falls
+back to the data plane's saved ones when it must withdraw one of its own tasks.
 """
 
 from __future__ import annotations
@@ -112,6 +113,8 @@ class EndpointUpdateForwarder:
         tables: Sequence[KernelEndpointState] = (),
         publishing: PublishedPortForwarding | None = None,
         on_shared_ports: Callable[[frozenset[PortAddress]], None] | None = None,
+        balancing_tables: Sequence[KernelEndpointState] = (),
+        read_saved: Callable[[], Awaitable[EndpointsUpdate]] | None = None,
     ) -> None:
         """
         Args:
@@ -119,6 +122,8 @@ class EndpointUpdateForwarder:
             tables: the kernel tables that also receive endpoint updates.
             publishing: None if nftables does not forward published ports.
             on_shared_ports: called with the published ports that other programs hold, whenever they change.
+            balancing_tables: those of `tables` that send traffic to tasks. The saved endpoints suffice only for these.
+            read_saved: returns the endpoints that the data plane has saved.
         """
         self._connect = connect
         self._clock = clock
@@ -130,6 +135,7 @@ class EndpointUpdateForwarder:
         self.hello: Hello | None = None
         self._plane_applied: tuple[int, tuple[str, ...]] = (0, ())
         self._tables = tables
+        self._without_endpoints, self._read_saved = list(balancing_tables), read_saved
         self.applied: tuple[int, tuple[str, ...]] = (0, ())
         self.problems: dict[tuple[str, str, int], str] = {}
         self._unconfirmed_problems: set[tuple[str, str, int]] = set()  # not reported again since the reconnect
@@ -151,13 +157,15 @@ class EndpointUpdateForwarder:
         self._listeners.append(listener)
 
     def add_table(self, table: KernelEndpointState) -> None:
-        """Send endpoint updates to one more receiver, such as an HAProxy controller.
+        """Send endpoint updates to one more receiver that balances traffic, such as an HAProxy controller.
 
         The receiver starts at revision 0, so a new session fetches all endpoints.
         """
         self._tables = (*self._tables, table)
         table.reset(self._report_if_changed)
         table.set_unreachable_nodes(self._unreachable_nodes | self._unhealthy_tasks)
+        self._without_endpoints.append(table)
+        self._unreachable_changed.set()
         self.applied = self._combined_applied()
         self._notify_stale("a new table needs all endpoints")
 
@@ -175,6 +183,8 @@ class EndpointUpdateForwarder:
             else:
                 decoded = decoder().decode(update)
                 self._expected_revision = decoded.revision
+                if decoded.complete:
+                    self._without_endpoints.clear()
                 for table in self._tables:
                     table.apply_update(decoded)
                 self._report_if_changed()
@@ -380,4 +390,21 @@ class EndpointUpdateForwarder:
             except SwarmError:
                 # The connection to the data plane has failed. The unreachable nodes are sent again when it is reopened.
                 return
+            await self._fall_back_to_saved_endpoints()
             await self._unreachable_changed.wait()
+
+    async def _fall_back_to_saved_endpoints(self) -> None:
+        """Give the saved endpoints to the tables that have none, if these may send traffic to a task that is avoided.
+
+        Otherwise such tables stay as the previous worker has left them. A file that is behind the data plane, as on a
+        full disk, is not used, since it could undo later changes.
+        """
+        if self._read_saved is None or not (self._without_endpoints and self._unhealthy_tasks):
+            return
+        saved = await self._read_saved()
+        serving = {backend.task_id for backend in saved.all_backends if not backend.standby}
+        if saved.revision == self._plane_applied[0] and not serving.isdisjoint(self._unhealthy_tasks):
+            _log.info("saved_endpoints_used", revision=saved.revision)
+            while self._without_endpoints:
+                # With revision 0, the next session still fetches all endpoints.
+                self._without_endpoints.pop().apply_update(msgspec.structs.replace(saved, revision=0))

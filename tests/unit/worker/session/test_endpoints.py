@@ -9,7 +9,7 @@ import pytest
 
 from swarmpy.errors import Code, SwarmError
 from swarmpy.model.cluster.node import UnservedPort
-from swarmpy.model.networking.endpoints import ENCODER, EndpointsUpdate, Transport
+from swarmpy.model.networking.endpoints import ENCODER, Backend, EndpointsUpdate, Transport
 from swarmpy.worker.dataplane.protocol import Applied, PortCleared, PortProblem
 from swarmpy.worker.network.task_liveness import PortAddress
 from swarmpy.worker.session import endpoints
@@ -237,3 +237,37 @@ async def test_unreachable_nodes_reach_all_tables_and_each_data_plane() -> None:
         await settle()
         assert (old.unreachable, new.unreachable) == ([frozenset(), lost], [lost, frozenset()])
         running.cancel()
+
+
+@pytest.mark.parametrize(
+    ("avoided", "saved_revision", "has_session", "taken"),
+    [("primary", 7, False, [0]), ("standby", 7, False, []), ("primary", 6, False, []), ("primary", 7, True, [8])],
+    ids=["former primary", "standby", "outdated file", "with a manager"],
+)
+async def test_a_new_worker_uses_the_saved_endpoints_only_to_withdraw_its_own_task(
+    avoided: str, saved_revision: int, has_session: bool, taken: list[int]
+) -> None:
+    backends = (Backend("primary", "db", 1, "n1", ""), Backend("standby", "db", 2, "n1", "", standby=True))
+
+    async def connect() -> DataPlaneConnection:
+        return FakeDataPlane(revision=7)
+
+    async def read_saved() -> EndpointsUpdate:
+        return EndpointsUpdate(revision=saved_revision, complete=True, backends=backends)
+
+    ports, mesh, haproxy = FakeTables(), FakeTables(), FakeTables()
+    link = EndpointUpdateForwarder(
+        connect, FakeClock(), random.Random(1), (ports, mesh), balancing_tables=(ports,), read_saved=read_saved
+    )
+    async with asyncio.TaskGroup() as group:
+        running = group.create_task(link.run())
+        link.add_table(haproxy)
+        await settle()
+        if has_session:
+            link.forward(ENCODER.encode(EndpointsUpdate(revision=8, complete=True)))
+        for _ in range(2):
+            link.set_down_tasks(frozenset({avoided}), frozenset({avoided}))
+            await settle()
+        running.cancel()
+    assert ports.taken == haproxy.taken == taken and ports.unreachable == {avoided}
+    assert 0 not in mesh.taken and link.applied[0] == 0
