@@ -15,16 +15,16 @@ ADMIN = plain(path="/admin", basic_auth="users")
 WILDCARD = plain("*.test")
 
 
-def statuses_after_each_command(monkeypatch, rig, *request):
-    statuses, execute = set(), RuntimeApi.execute
+def responses_after_each_command(monkeypatch, rig, *request):
+    responses, execute = [], RuntimeApi.execute
 
     async def execute_singly(api, commands):
         for command in commands:
             await execute(api, [command])
-            statuses.add((await rig.get(HOST, *request)).status)
+            responses.append(await rig.get(HOST, *request))
 
     monkeypatch.setattr(RuntimeApi, "execute", execute_singly)
-    return statuses
+    return responses
 
 
 @pytest.mark.parametrize("service_id", ["web", "other"])
@@ -42,15 +42,23 @@ def statuses_after_each_command(monkeypatch, rig, *request):
 async def test_no_request_fails_while_another_route_takes_it_over(rig, app, monkeypatch, before, after, service_id):
     await rig.set_backends(backend("one", app.port), backend("two", app.port, "other"))
     await rig.set_routes(*before, htpasswd=f"{HTPASSWD}#{service_id} {after}\n")  # no login is cached for this file
-    statuses = statuses_after_each_command(monkeypatch, rig, "/admin", LOGIN)
+    responses = responses_after_each_command(monkeypatch, rig, "/admin", LOGIN)
     await rig.set_routes(*after, htpasswd=HTPASSWD, service_id=service_id)
-    assert statuses == {200}
+    assert {response.status for response in responses} == {200}
 
 
 @pytest.mark.parametrize(("path", "status"), [("/admin", 401), ("//Admin", 400)])
 async def test_a_path_stays_restricted_while_its_route_moves(rig, app, monkeypatch, path, status):
     await rig.set_backends(backend("one", app.port), backend("two", app.port, "other"))
     await rig.set_routes(plain(), ADMIN, htpasswd=HTPASSWD)
-    statuses = statuses_after_each_command(monkeypatch, rig, path)
+    responses = responses_after_each_command(monkeypatch, rig, path)
     await rig.set_routes(plain(), ADMIN, htpasswd=HTPASSWD, service_id="other")
-    assert statuses == {status}
+    assert {response.status for response in responses} == {status}
+
+
+async def test_a_shared_page_is_replaced_without_a_gap(rig, monkeypatch):
+    routes = [plain(host, maintenance=True, error_page="page") for host in (HOST, "other.test")]
+    await rig.set_routes(*routes, resolved={"error_page": b"old"})
+    responses = responses_after_each_command(monkeypatch, rig)
+    await rig.set_routes(*routes, resolved={"error_page": b"new"})
+    assert {response.body for response in responses} == {b"old", b"new"}
