@@ -37,6 +37,7 @@ from swarmpy.model.spec.config import Config, ConfigSpec
 from swarmpy.model.spec.payloads import Payload
 from swarmpy.model.spec.secret import Secret, SecretSpec
 from swarmpy.model.workload.helper_services import is_helper
+from swarmpy.model.workload.primary import has_primary_check
 from swarmpy.model.workload.service import Service
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import RandomBytes
@@ -154,7 +155,9 @@ class ConfigOrSecretUpdater(Generic[T]):
         updated_ids, warnings = [], list(earlier_warnings)
         if not all(map(may_see, users)):
             warnings.append("services of other stacks keep their current version until an admin updates them")
-        for service in sorted(filter(may_see, users), key=lambda service: service.name):
+        # Services with a primary come first, so that the others' before-update commands find them updating, and wait.
+        users.sort(key=lambda service: (not has_primary_check(service.spec), service.name))
+        for service in filter(may_see, users):
             if service.name in excluded or is_helper(service.name):
                 continue
             # An update would run a job at once, unless it has a schedule.

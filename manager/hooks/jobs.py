@@ -10,7 +10,7 @@ from swarmpy.manager.policy.command_jobs import command_job
 from swarmpy.manager.policy.update_policy import PAUSED
 from swarmpy.manager.store.tables import NODES, SERVICE_VERSIONS, SERVICES, TASKS
 from swarmpy.manager.store.transaction import Transaction
-from swarmpy.manager.store.view import StoreView
+from swarmpy.manager.store.view import StoreView, services_in_stack
 from swarmpy.manager.volumes.sent_directories import record_sent_directories
 from swarmpy.model.spec.rollout import UpdateHook
 from swarmpy.model.spec.service_spec import ServiceSpec, UpdateConfig
@@ -18,7 +18,14 @@ from swarmpy.model.states import RunState, TaskState, UpdateOrder, VolumeAffinit
 from swarmpy.model.workload.absence import rule_on_task
 from swarmpy.model.workload.hook import HookRun, HookState, hook_job_name
 from swarmpy.model.workload.job import Run
-from swarmpy.model.workload.rollout_progress import requested_action, rollout_stage
+from swarmpy.model.workload.primary import has_primary_check
+from swarmpy.model.workload.rollout_progress import (
+    awaited_action,
+    awaits_hook,
+    is_rolling_out,
+    requested_action,
+    rollout_stage,
+)
 from swarmpy.model.workload.rollout_status import RolloutAction, RolloutStage
 from swarmpy.model.workload.service import Service, version_id
 from swarmpy.model.workload.task import Task
@@ -44,7 +51,7 @@ def _is_requested(service: Service) -> bool:
 
 def can_start(view: StoreView, service: Service, now_s: float, jumped_at: float = 0.0) -> bool:
     """Return whether to start the hook now. A hook waits for the previous hook, so migrations never overlap."""
-    if not is_due(service) or is_running(service):
+    if not is_due(service) or is_running(service) or _awaits_handover(view, service):
         return False
     # A pause or abort may have been requested, but not carried out by the orchestrator yet.
     is_stopping = requested_action(service) in (RolloutAction.PAUSE, RolloutAction.ABORT)
@@ -55,6 +62,18 @@ def can_start(view: StoreView, service: Service, now_s: float, jumped_at: float 
     earlier = (task for task in view.find(TASKS, "service_id", job.id) if task.occupies_node)
     rulings = (rule_on_task(job, task, view.get(NODES, task.node_id), now_s, jumped_at=jumped_at) for task in earlier)
     return all(ruling.is_given_up for ruling in rulings)
+
+
+def _awaits_handover(view: StoreView, service: Service) -> bool:
+    """Return whether the primary of another service in the stack is about to be replaced by an update.
+
+    That would close the hook's connections, and a hook is never retried. An update that waits for a user, or for a hook
+    of its own, is not awaited.
+    """
+    return any(
+        has_primary_check(other.spec) and is_rolling_out(other) and not (awaits_hook(other) or awaited_action(other))
+        for other in (services_in_stack(view, service.stack) if service.stack else ())
+    )
 
 
 def job_spec(service: Service, hook: UpdateHook) -> ServiceSpec:

@@ -11,14 +11,18 @@ from msgspec.structs import replace
 from swarmpy.errors import SwarmError, precondition
 from swarmpy.manager.backups.lost_data import find_lost_data
 from swarmpy.manager.store.tables import VOLUME_TRANSFERS
+from swarmpy.model.spec.rollout import RolloutPolicy, UpdateHook
 from swarmpy.model.spec.service_spec import STACK_LABEL, Healthcheck, NetworkAttachment, ServiceMode
 from swarmpy.model.states import TaskState
 from swarmpy.model.storage.volume_transfer import TransferStep, VolumeTransfer
+from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.update_defaults import safe_update_policy
 from tests.sim.production.model import ADMIN, DATABASE, QUORUM, WEB, image
+from tests.sim.production.stack_copies import run_hooks
 from tests.sim.production.stack_releases import service
 from tests.sim.production.terminal import run_command
 from tests.sim.test_backups import BY_HAND, DUMP, BackupWorld
+from tests.sim.test_leader_deploys import store_secret, with_secret
 from tests.sim.test_transfers import DATA
 from tests.sim.test_transfers import scenario as transfer_scenario
 from tests.sim.test_updates import SUCCEEDED, deployed, planned_dump, ready_made, wiki, with_container
@@ -307,6 +311,21 @@ async def test_a_dump_of_the_still_empty_database_is_not_restored_in_place_of_th
     await world.run("app_db")
     await world.restore("app_db")
     world.allow_stopping_all_members()
+
+
+@scenario
+async def test_a_rotation_reaches_the_cluster_before_the_applications_migration_runs(world):
+    await run_hooks(world.cluster)
+    world.cluster.start_client(world.check_primaries())
+    members = service("db", 1, volume="db-{{.Task.Slot}}", mode=ServiceMode(replicas=3))
+    api = service("api", 1, healthy=["db"], release=RolloutPolicy(before_update=UpdateHook(command=("sleep", "1"))))
+    await store_secret(world, b"1")
+    await deployed(world, with_secret(with_container(members, primary=PRIMARY_CHECK)), with_secret(api))
+    await store_secret(world, b"2")
+    await world.until(lambda: world.cluster.service("app_api").update_status.completed_at)
+    hook_run = world.cluster.service("app_api").hook_run
+    assert 0 < world.cluster.service("app_db").update_status.completed_at <= hook_run.started_at
+    assert (hook_run.spec_version, hook_run.state) == (2, HookState.SUCCEEDED)
 
 
 @scenario
