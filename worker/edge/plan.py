@@ -266,13 +266,28 @@ def plan_commands(current: HaproxyContents, desired: HaproxyContents, source: So
         if enabled and not desired.servers[server]:
             yield ("disable", "server", server.path)
     yield from (("set", "weight", server.path, str(new)) for server, old, new in weights if new < old)
-    for name in MAP_NAMES:
-        if name not in ("waiting", "latency", "sticky"):
-            yield from _put_entries(name, current.maps[name], desired.maps[name])
+    yield from _put_routes(current.maps, desired.maps)
     for name in reversed(MAP_NAMES):
         for key in sorted(current.maps[name].keys() - desired.maps[name].keys(), key=len):
             if name != "slots" or current.maps[name][key] not in slots_in_use:
                 yield ("del", "map", f"{name}.map", key)
+
+
+def _put_routes(current: Maps, desired: Maps) -> Iterator[Command]:
+    """Add the new routes, and only then change the options of those that are being served.
+
+    Otherwise `/admin` would briefly be open when a restriction moves there from `/`.
+    """
+    served, later = set(current["routes"].values()), []
+    for name in MAP_NAMES:
+        if name in ("waiting", "latency", "sticky"):
+            continue
+        for command in _put_entries(name, current[name], desired[name]):
+            if name in ("allow", "options") and not served.isdisjoint(command[3].split("/")):
+                later.append(command)
+            else:
+                yield command
+    yield from later
 
 
 def _put_entries(name: str, current: Mapping[str, str], desired: Mapping[str, str]) -> Iterator[Command]:

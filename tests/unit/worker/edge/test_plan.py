@@ -74,6 +74,19 @@ def test_a_restricted_path_is_added_before_its_parent_and_the_host_last():
     assert keys == ["shop.test/admin/", "shop.test/", "shop.test"]
 
 
+@pytest.mark.parametrize(
+    ("restricted", "relaxed"),
+    [({"basic_auth": "users"}, {"hsts_s": 60}), ({"allow": ("10.0.0.0/8",)}, {"allow": ("0.0.0.0/0",)})],
+)
+def test_a_restriction_reaches_its_new_path_before_it_leaves_the_parent(restricted, relaxed):
+    old = contents(table_of(RouteSpec("shop.test", 80, **restricted)), "a")
+    new = table_of(RouteSpec("shop.test", 80, **relaxed), RouteSpec("shop.test", 80, path="/admin", **restricted))
+    parent = old.maps["routes"]["shop.test/"]
+    keys = [command[3] for command in plan_commands(old, contents(new, "a", current=old), SOURCE) if "map" in command]
+    first_change = min(index for index, key in enumerate(keys) if key.startswith(parent))
+    assert keys.index("shop.test/admin/") < keys.index("shop.test") < first_change
+
+
 def test_a_new_task_is_enabled_before_the_old_one_is_disabled():
     table = table_of(SHOP)
     old = contents(table, "a")
