@@ -226,6 +226,10 @@ def with_removed_routes(current: HaproxyContents, desired: HaproxyContents) -> H
     for name in MAPS_BY_ROUTE_ID:
         kept = {key: value for key, value in current.maps[name].items() if removed.keys() & key.split("/")}
         maps[name] = maps[name] | kept
+    pages = {value for key, value in maps["options"].items() if key.endswith("-page")}
+    maps["options"] |= {
+        key: page for key, page in current.maps["options"].items() if key.removesuffix("/line") in pages
+    }
     removed_hosts = current.maps["hosts"].keys() - maps["hosts"].keys()
     for name in MAPS_BY_PATH:
         kept = {key: value for key, value in current.maps[name].items() if key.partition("/")[0] in removed_hosts}

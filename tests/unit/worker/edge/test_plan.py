@@ -203,3 +203,8 @@ def with_page(page):
 def test_a_shared_page_is_sent_once_and_exists_while_a_route_refers_to_it():
     commands = plan_commands(with_page(b"old"), with_page(b"new"), SOURCE)
     assert [command[0] for command in commands] == ["add"] * 2 + ["set"] * 6 + ["del"] * 2
+
+
+def test_a_removed_route_keeps_its_page_for_the_requests_in_flight():
+    old = with_page(b"old")
+    assert with_removed_routes(old, contents(table_of(), current=old)).maps["options"] == old.maps["options"]
