@@ -67,8 +67,8 @@ def can_start(view: StoreView, service: Service, now_s: float, jumped_at: float 
 def _awaits_handover(view: StoreView, service: Service) -> bool:
     """Return whether the primary of another service in the stack is about to be replaced by an update.
 
-    That would close the hook's connections, and a hook is never retried. An update that waits for a user, or for a hook
-    of its own, is not awaited.
+    That would close the hook's connections, and a hook is never retried. An update that is paused, or waits for a
+    promotion or a hook of its own, is not awaited. One that waits for a missing member is, and has an issue.
     """
     return any(
         has_primary_check(other.spec) and is_rolling_out(other) and not (awaits_hook(other) or awaited_action(other))

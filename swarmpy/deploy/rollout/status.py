@@ -7,6 +7,7 @@ from typing import Final
 
 from swarmpy.client.rollout import Rollout
 from swarmpy.model.states import RestartCondition, TaskState
+from swarmpy.model.workload.hook import HookState
 from swarmpy.model.workload.rollout_progress import rollout_stage
 from swarmpy.model.workload.rollout_status import RolloutStage
 from swarmpy.model.workload.task import Task
@@ -59,7 +60,8 @@ def _describe_phase(rollout: Rollout) -> str:
     if progress.converged:
         return "checking that it stays up"
     if progress.awaits_hook:
-        return "running the before-update command"
+        is_pending = rollout.service.hook_state is HookState.PENDING
+        return f"{'waiting to run' if is_pending else 'running'} the before-update command"
     if rollout_stage(rollout.service) not in (RolloutStage.NONE, RolloutStage.ROLLING) and progress.release:
         return progress.release[-1]
     slots = [slot for slot in progress.slots if not slot.done and not slot.awaits_update]
