@@ -23,7 +23,7 @@ PAGES = [*CONTRIBUTOR_PAGES, *sorted(page for top in PRODUCT for page in (ROOT /
 # Paths that exist only at run time, most of them in a node's state directory. Each covers everything below it.
 RUNTIME_PATHS = (
     *("run/", "payloads/", "plugin-volumes/", "port/tcp/", "containerd/root", "containerd/driver"),
-    *("dataplane/endpoints.msgpack", "manager/raft-key", "build/durations.txt"),
+    *("dataplane/endpoints.msgpack", "manager/raft-key", "build/durations.txt", "build/qualify/"),
     *("worker/identity.msgpack", "worker/node-key", "worker/routes.msgpack", "worker/tasks/"),
 )
 # Names that belong to Python, libraries, protocols or examples.
