@@ -30,6 +30,7 @@ from swarmpy.worker.network.nft.host_table import GUARD_PREFIX, PREFIX
 from swarmpy.worker.network.nft.ingress import PREFIX as PORTS_PREFIX
 from swarmpy.worker.network.nft.legacy_iptables import LegacyIptables
 from swarmpy.worker.network.nft.ufw_ports import remove_accept_rules
+from swarmpy.worker.network.peers.traffic import TRAFFIC_PREFIX
 
 _PLACEHOLDER_ADDRESS: Final = IPv4Address("127.0.0.1")
 
@@ -92,7 +93,7 @@ def _remove_ipsec(config: NodeNetworkConfig) -> None:
 
 def _remove_rules(config: NodeNetworkConfig) -> None:
     with NetfilterSocket.open() as sock:
-        ours = {f"{PREFIX}{config.key}", f"{PORTS_PREFIX}{config.key}"}
+        ours = {f"{PREFIX}{config.key}", f"{PORTS_PREFIX}{config.key}", f"{TRAFFIC_PREFIX}{config.key}"}
         if not any(row.name.startswith(PREFIX) for row in dump.tables(sock) if not row.name.endswith(config.key)):
             # No other node on this host needs forwarding. Turn it off before the rules that restrict it are removed.
             routing.restore_forwarding()

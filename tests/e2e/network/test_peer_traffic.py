@@ -76,9 +76,21 @@ def test_probes_replies_and_control_traffic_leave_a_peer_idle(hosts):
 def test_one_packet_puts_a_peer_in_use_whatever_the_firewall_and_the_other_peers_do(hosts, send):
     own, _, traffic = hosts
     own.run("nft", "flush ruleset")
+    assert traffic.idle_among(PEERS) == PEERS
     send(own)
     assert traffic.idle_among(PEERS) == PEERS - {PEER}
     assert traffic.idle_among(PEERS | {"10.9.0.9"}) == PEERS - {PEER} | {"10.9.0.9"}
+
+
+def test_a_saved_rule_set_can_be_loaded_and_its_old_peers_are_replaced(hosts):
+    own, _, traffic = hosts
+    traffic.idle_among(PEERS - {PEER})
+    saved = own.ruleset()
+    traffic.idle_among(PEERS)
+    own.run("nft", "-f", "-", text=f"flush ruleset\n{saved}")
+    assert traffic.idle_among(PEERS) == PEERS
+    send_datagram(own, 53)
+    assert traffic.idle_among(PEERS) == PEERS - {PEER}
 
 
 def test_small_swarm_has_no_table(hosts):

@@ -19,10 +19,11 @@ from swarmpy.worker.machine.netfilter.batch import NetfilterHook, NftBaseChain, 
 from swarmpy.worker.machine.netfilter.expressions import ACCEPT, NftSetLookup, NftSetUpdate
 from swarmpy.worker.machine.netfilter.matches import TCP, UDP, protocol, to_port, transport_bytes
 from swarmpy.worker.machine.netfilter.sock import NetfilterSocket
-from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, TableSync
+from swarmpy.worker.machine.netfilter.table import NftChain, NftTable, TableSync, delete_table
 from swarmpy.worker.machine.tcp_probes import CLOSED_TASK_PORT, PROBE_TTL, address_family
 from swarmpy.worker.network.peers.detector import IDLE_PER_ROUND
 
+TRAFFIC_PREFIX: Final = "swarmpy_peers_"
 IDLE_AFTER_S: Final = 60
 """How long a peer stays in use after its last packet. This covers a slow response, and pooled connections."""
 _PEERS: Final = NftSet("peers", (NftSetField.ADDRESS,))
@@ -49,11 +50,12 @@ _log: Final = structlog.get_logger()
 class PeerTraffic:
     """Finds the peers that get no traffic from this node. If that is unknown, as it is without root, none is idle.
 
-    The table is owned by the socket, so a firewall's reload cannot empty it, and it ends with the worker.
+    Each call repairs the table, since a firewall's reload removes it or brings back an old copy. The socket does not
+    own the table, because the kernel would then refuse to load a saved rule set that includes it.
     """
 
     def __init__(self, key: str, open_socket: Callable[[], NetfilterSocket] = NetfilterSocket.open) -> None:
-        self._name, self._open_socket = f"swarmpy_peers_{key}", open_socket
+        self._name, self._open_socket = TRAFFIC_PREFIX + key, open_socket
         self._sock: NetfilterSocket | None = None
         self._kernel = TableSync()
         self._peers: frozenset[str] = frozenset()
@@ -67,7 +69,8 @@ class PeerTraffic:
                     self._install()
                 else:
                     self.close()
-            if self._sock is not None:
+            if self._sock is not None and self._kernel.installed is not None:
+                self._kernel.sync(self._sock, self._kernel.installed, verify=True)
                 return peers - {inet_ntoa(row.key) for row in dump.elements(self._sock, self._name, _IN_USE.name)}
         except SwarmError as error:
             _log.info("peer_traffic_unknown", why=error.message)
@@ -77,9 +80,14 @@ class PeerTraffic:
     def _install(self) -> None:
         self._sock = self._sock or self._open_socket()
         sets = {_PEERS: frozenset(map(inet_aton, self._peers)), _IN_USE: frozenset[bytes]()}
-        self._kernel.sync(self._sock, NftTable(self._name, {"postrouting": _CHAIN}, sets, owned=True))
+        self._kernel.sync(self._sock, NftTable(self._name, {"postrouting": _CHAIN}, sets))
 
     def close(self) -> None:
-        if self._sock is not None:
-            self._sock.close()
-        self._sock, self._kernel = None, TableSync()
+        sock, self._sock, self._kernel = self._sock, None, TableSync()
+        if sock is not None:
+            try:
+                delete_table(sock, self._name)
+            except SwarmError as error:
+                _log.info("peer_traffic_table_left", why=error.message)
+            finally:
+                sock.close()
