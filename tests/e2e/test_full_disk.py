@@ -117,13 +117,14 @@ def disk() -> Iterator[Path]:
 
 
 @pytest.fixture
-async def server(disk: Path, tmp_path: Path) -> AsyncIterator[Server]:
+async def server(disk: Path, tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[Server]:
     write_layout_tar(tmp_path / "box.tar", {"box:1": busybox_image()})
     environ = {**os.environ, "SWARMPY_CONTAINERD": ""}
     async with Cluster(network=Namespaces(), environ=environ, state_dirs={"node1": disk / "node"}) as cluster:
         server = Server(cluster, node := cluster.manager)
         await node.cli("image", "import", str(tmp_path / "box.tar"))
         site = ("--route=site.test:8000", "--tls=off", "--health-cmd=true", "--health-interval=1s")
+        site += getattr(request, "param", ())
         await node.cli("service", "create", "-q", "--name=site", *OPTIONS, *site, "box:1", "sh", "-c", SITE)
         await until(server.serves, what="the site is served")
         yield server
@@ -146,6 +147,7 @@ async def test_a_service_that_fills_its_layers_is_rolled_back_and_removed(server
     await server.check_recovery()
 
 
+@pytest.mark.parametrize("server", [("--runtime=runc",)], indirect=True, ids=["runc"])
 async def test_health_checks_pass_although_runc_has_left_an_empty_pid_file(server: Server) -> None:
     """runc leaves that file if the disk fills up just as it starts a check."""
     site = await wait_for_tasks(server.cluster, "site", 1)

@@ -31,7 +31,7 @@ async def test_traffic_prefers_healthy_tasks_and_falls_back_on_the_others():
         create = ("service", "create", "--stop-grace-period=1s", "--drain-timeout=0s", "--network=n")
         await node.cli(*create, "-d", "--name=client", IMAGE, *SLEEP)
         served = ("-p", f"{PORT}:80", "--route=web.test:80,tls=off", "--env=TASK={{.Task.ID}}", "--update-monitor=1s")
-        kept = ("--replicas=2", "--restart-condition=none")
+        kept = ("--replicas=2", "--restart-condition=none", "--runtime=runc")  # crun's checks do not use the shim
         await node.cli(*create, "--name=web", *kept, *served, *CHECK, IMAGE, "sh", "-c", SERVE)
         (first, second), (client,) = await swarm.running("web", 2), await swarm.running("client", 1)
         paths = [(outside, node.address, port) for port in (PORT, 80)]
