@@ -82,10 +82,11 @@ async def _resolve_uploads(
     builder = UploadBuilder(request.name, project, request.desired.services, found, specs, volumes)
     built = await asyncio.to_thread(builder.build, uploaded)
     for bind, upload in built:
-        for warning in upload_warnings(bind, upload.files):
+        relative = project.display(bind.source)
+        for warning in upload_warnings(bind, upload.files, relative):
             found.warn(bind.node, bind.path, warning)
         if upload.files.ignored:
-            notes.warn(bind.node, bind.path, ignored_files_note(bind, upload.files, project.display(bind.source)))
+            notes.warn(bind.node, bind.path, ignored_files_note(bind, upload.files, relative))
     for warning in format_warnings(notes.warnings):
         listener.warn(f"Warning: {warning}")
     parts = {part.name: part for _, upload in built for part in upload.parts}

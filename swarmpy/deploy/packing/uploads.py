@@ -199,11 +199,14 @@ def _summarize(relative: str, files: SourceFiles) -> str:
     return f"{relative} ({count} {'tracked ' if files.is_tracked else ''}file{'' if count == 1 else 's'})"
 
 
-def upload_warnings(bind: BindMount, files: SourceFiles) -> list[str]:
-    """Return warnings about how an upload differs from the bind mount that Compose would make."""
+def upload_warnings(bind: BindMount, files: SourceFiles, relative: str) -> list[str]:
+    """Return warnings about how an upload of the source `relative` differs from Compose's bind mount."""
     warnings = list(files.remarks)
     has_env_file = bind.service.node is not None and "env_file" in bind.service.node.mapping
-    if missing := [printable(path) for path in files.untracked if not (path == ".env" and has_env_file)]:
+    if ".env" in files.untracked and not has_env_file:  # it has passwords, so it must not be added to Git
+        entry = bind.edit(f"{relative}/.env", f"{bind.target}/.env", read_only=True)
+        warnings.append(f"is sent without .env: if the service reads that file, add {entry}")
+    if missing := [printable(path) for path in files.untracked if path != ".env"]:
         warnings.append(
             f"is sent without {abbreviate(missing)}, which Git does not track: `git add` or mount what is needed"
         )

@@ -227,8 +227,14 @@ async def test_what_differs_from_compose_is_said(shop):
     shop.write(".:/app")
     commit_all(shop.root)
     assert "volumes[0]" not in await shop.run()
-    write_files(shop.root, {"new.py": "", ".env": ""})
-    assert "is sent without .env and new.py, which Git does not track" in await shop.run(f"{DEPLOY} --strict", status=1)
+    write_files(shop.root, {"new.py": "", ".env": "KEY=secret"})
+    output = await shop.run(f"{DEPLOY} --strict", status=1)
+    assert "is sent without new.py, which Git does not track" in output
+    assert "is sent without .env: if the service reads that file, add `- ./.env:/app/.env:ro`" in output
+    (shop.root / "new.py").unlink()
+    shop.write(".:/app", "./.env:/app/.env:ro")
+    await shop.run(f"{DEPLOY} --strict")
+    assert shop.files()["/app/.env"] == b"KEY=secret"
 
 
 @pytest.mark.parametrize(
