@@ -26,6 +26,7 @@ from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.manager.store.view import StoreView
 from swarmpy.model.networking.endpoints import EPHEMERAL_PORTS, PortHistory, TargetPort
 from swarmpy.model.states import Runtime
+from swarmpy.model.storage.backup_scope import moves_as_dump
 from swarmpy.model.storage.engines import starts_network_server
 from swarmpy.model.workload.service import Service, ServiceVersion
 from swarmpy.model.workload.task import Task
@@ -64,8 +65,13 @@ def with_expected_ports(
     if not (expected := tuple(sorted(port for port in ports if port not in EPHEMERAL_PORTS))):
         return history
     is_compared = not references or references[0].spec_version not in same
-    is_waived = is_compared and (service.allows_regressions or is_unmonitored(service.spec))
+    is_waived = is_compared and (service.allows_regressions or is_unmonitored(service.spec) or _is_moving(service))
     return replace(history, expected=() if is_waived else expected, listen_timeout_s=listen_timeout_s(service))
+
+
+def _is_moving(service: Service) -> bool:
+    """A cluster's members have ports for each other, which a single database lacks."""
+    return service.previous_spec is not None and moves_as_dump(service.previous_spec, service.spec)
 
 
 def _sample(view: StoreView, service: Service, task: Task) -> Iterable[Task]:

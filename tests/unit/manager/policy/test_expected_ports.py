@@ -1,8 +1,13 @@
 """The ports on which a new task must listen, by the earlier tasks of its service."""
 
+import io
+
 import pytest
 from msgspec.structs import replace
 
+from scripts.trial.imitations import CLUSTER
+from swarmpy.compose.convert import convert
+from swarmpy.compose.files.load import load
 from swarmpy.manager.policy.expected_ports import with_expected_ports
 from swarmpy.manager.store.tables import SERVICE_VERSIONS, TASKS
 from swarmpy.model.networking.endpoints import HostPort, PortHistory, ServicePort, TargetPort
@@ -24,6 +29,11 @@ def serving(slot, version, *ports, **fields):
 
 def stopped(slot, version, *ports, **fields):
     return serving(slot, version, *ports, state=TaskState.SHUTDOWN, ready=False, **fields)
+
+
+def example_spec(name):
+    loaded = load([str(CLUSTER / name)], {"COMPOSE_PROJECT_NAME": "notes"}, stdin=io.StringIO)
+    return convert(loaded.document, "notes", directory=loaded.directory, environ=loaded.variables).services[0].spec
 
 
 async def expect(
@@ -104,6 +114,18 @@ async def test_allowed_regressions_end_the_wait_of_an_update_but_not_that_of_a_r
     allowed = Baseline(allows_regressions=True)
     assert await expect(serving(1, 1, 5000), baseline=allowed) == PortHistory(listen_timeout_s=300.0)
     assert (await expect(stopped(1, 2, 5000), baseline=allowed)).expected == (5000,)
+
+
+@pytest.mark.parametrize(("previous", "expected"), [("compose.yaml", ()), ("single.yaml", (2379, 5432))])
+async def test_a_single_database_does_not_wait_for_the_ports_of_the_cluster_that_it_replaces(previous, expected):
+    single = example_spec("single.yaml")
+    service = Service(id="api", spec=single, previous_spec=example_spec(previous), spec_version=2)
+    version = ServiceVersion(id=version_id("api", 2), service_id="api", number=2, name="api", task=single.task)
+    async with running_store() as store:
+        await put(store, SERVICE_VERSIONS, version)
+        await put(store, TASKS, stopped(1, 1, 2379, 5432))
+        history = with_expected_ports(store.view(), service, version, Task("new", "api", 2, 1), NO_HISTORY)
+    assert history.expected == expected
 
 
 async def test_the_wait_ends_before_the_deadline():
