@@ -1,7 +1,7 @@
 # POSTGRES_IMAGE may be any Debian-based image that builds on the official one, such as PostGIS or pgvector.
 ARG POSTGRES_IMAGE=postgres:17
 
-FROM quay.io/coreos/etcd:v3.5.16 AS etcd
+FROM quay.io/coreos/etcd:v3.5.30 AS etcd
 
 FROM ${POSTGRES_IMAGE}
 COPY --from=etcd /usr/local/bin/etcd /usr/local/bin/etcdctl /usr/local/bin/

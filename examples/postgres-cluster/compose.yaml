@@ -19,6 +19,7 @@ services:
     deploy:
       replicas: 3
       placement: {max_replicas_per_node: 1}
+      update_config: {parallelism: "${POSTGRES_UPDATE_PARALLELISM:-1}"} # 0 is for a new major version
     x-swarmpy:
       readiness: {test: [HTTP, ":8009/ready"], interval: 2s, timeout: 5s}
       primary: {test: [HTTP, ":8008/primary"]}

@@ -58,14 +58,14 @@ def mark(path: Path) -> None:
     sync_volume()
 
 
-def last_setup() -> bytes:
-    return layout.LAST_SETUP.read_bytes() if layout.LAST_SETUP.exists() else b""
+def recorded(path: Path) -> str:
+    return path.read_text() if path.exists() else ""
 
 
-def record_setup(setup: bytes) -> None:
-    if setup != last_setup():
-        with layout.LAST_SETUP.open("wb", buffering=0) as file:
-            file.write(setup)
+def record(path: Path, text: str) -> None:
+    if text != recorded(path):
+        with path.open("wb", buffering=0) as file:
+            file.write(text.encode())
             os.fsync(file.fileno())
         sync_volume()
 

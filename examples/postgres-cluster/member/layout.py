@@ -21,6 +21,8 @@ REBUILDING = VOLUME / "rebuilding"
 """Exists from when the database is set aside until its replacement follows the primary."""
 LAST_SETUP = VOLUME / "last-setup"
 """Has the image, the user and the settings with which this member last worked."""
+PUBLISHED = VOLUME / "published"
+"""Has the shared configuration with which this member last started."""
 SOCKETS = Path("/var/run/postgresql")
 PATRONI_CONFIG = SOCKETS / "patroni.yaml"
 

@@ -25,7 +25,7 @@ class Supervisor:
 
     def __init__(self, settings: Mapping[str, str]) -> None:
         self._settings = settings
-        self._setup = json.dumps([os.environ.get("POSTGRES_IMAGE"), config.superuser(), dict(settings)]).encode()
+        self._setup = json.dumps([os.environ.get("POSTGRES_IMAGE"), config.superuser(), dict(settings)])
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
         self._is_stopping = False
         self._last_report = ""
@@ -61,8 +61,12 @@ class Supervisor:
         """Store the shared configuration, and return the members' password.
 
         Patroni would store its configuration only after the first promotion, which would then not be synchronous.
+        A member replaces it only if its own settings have changed, since an update may not have reached it yet.
         """
-        etcd.put(config.SHARED_CONFIG_KEY, json.dumps(config.shared(self._settings)))
+        shared = json.dumps(config.shared(self._settings))
+        has_changed = files.recorded(layout.PUBLISHED) not in ("", shared)
+        (etcd.put if has_changed else etcd.put_if_missing)(config.SHARED_CONFIG_KEY, shared)
+        files.record(layout.PUBLISHED, shared)
         etcd.put_if_missing(config.PASSWORD_KEY, secrets.token_hex())
         return etcd.get(config.PASSWORD_KEY) or ""
 
@@ -88,12 +92,12 @@ class Supervisor:
                 has_set_passwords = False
             if is_primary or current.get("replication_state") == "streaming":
                 layout.REBUILDING.unlink(missing_ok=True)
-                files.record_setup(self._setup)
+                files.record(layout.LAST_SETUP, self._setup)
                 progress.reset(time.monotonic())
             elif not files.has_database() or postgres.is_being_repaired() or not _reaches_primary(password):
                 progress.reset(time.monotonic())
             elif progress.is_stranded(time.monotonic(), postgres.replayed_segment()):
-                if files.last_setup() == self._setup or postgres.accepts_login():
+                if files.recorded(layout.LAST_SETUP) == self._setup or postgres.accepts_login():
                     self._rebuild("this standby cannot catch up")
                     self._start_patroni()
                 else:  # a new copy of the data would probably fail in the same way

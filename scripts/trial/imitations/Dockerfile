@@ -20,8 +20,10 @@ FROM debian AS python
 RUN apt-get update && apt-get install --yes --no-install-recommends python3-venv && rm -rf /var/lib/apt/lists/* \
     && python3 -m venv /usr/local
 
+# Debian unstable has a later etcd, which also runs on Debian 13.
 FROM debian AS etcd-packages
-RUN apt-get update && apt-get download etcd-server etcd-client \
+RUN sed -i s/trixie/sid/ /etc/apt/sources.list \
+    && apt-get update && apt-get download etcd-server etcd-client \
     && for package in *.deb; do dpkg-deb --extract $package /etcd; done
 
 FROM scratch AS etcd

@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import io
 import itertools
+import json
 import runpy
 import subprocess
 import sys
@@ -46,7 +47,7 @@ def supervisor(member, monkeypatch, tmp_path):
     monkeypatch.setattr(module, "_POLL_S", 0)
     monkeypatch.setattr(module.Supervisor, "_start_patroni", lambda self: None)
     monkeypatch.setattr(member.rules, "STRANDED_S", 0)
-    for name in ("ETCD", "REBUILDING", "LAST_SETUP"):
+    for name in ("ETCD", "REBUILDING", "LAST_SETUP", "PUBLISHED"):
         monkeypatch.setattr(member.layout, name, tmp_path / name.lower())
     member.layout.DATABASE.mkdir()
     (member.layout.DATABASE / "PG_VERSION").touch()
@@ -187,6 +188,23 @@ def test_a_stranded_standby_is_rebuilt_unless_its_new_settings_may_be_the_cause(
     supervisor.postgres.accepts_login = lambda: accepts_login
     poll_once(settings, state="start failed")
     assert member.files.has_database() != is_rebuilt
+
+
+def test_only_a_member_with_changed_settings_replaces_the_shared_ones(member, supervisor, monkeypatch, tmp_path):
+    keys = {}
+    for name, function in {"put": keys.__setitem__, "put_if_missing": keys.setdefault, "get": keys.get}.items():
+        monkeypatch.setattr(member.etcd, name, function)
+
+    def start(name, connections):
+        monkeypatch.setattr(member.layout, "PUBLISHED", tmp_path / name)
+        supervisor.Supervisor({"max_connections": connections})._publish_config()
+        return json.loads(keys[member.config.SHARED_CONFIG_KEY])["postgresql"]["parameters"]["max_connections"]
+
+    assert start("db-1", "100") == start("db-2", "100") == "100"
+    assert start("db-1", "200") == "200"
+    assert start("db-2", "100") == "200", "a member that the update has not reached restarts"
+    assert start("db-3", "100") == "200", "such a member starts on a new server"
+    assert start("db-1", "100") == "100", "the update is rolled back"
 
 
 @pytest.mark.parametrize(("status", "is_kept"), [(2, False), (-9, True)])
