@@ -118,10 +118,15 @@ class Hosts(Cluster):
         self._namespaces.plug_in(self._number(node))
 
     @contextlib.contextmanager
-    def cut_links(self, links: Iterable[tuple[Node, Node]]) -> Iterator[None]:
-        """Drop the packets between each pair of hosts, with nftables on the switch. Cuts may overlap."""
+    def cut_links(self, links: Iterable[tuple[Node, Node]], *, one_way: bool = False) -> Iterator[None]:
+        """Drop the packets between each pair of hosts, with nftables on the switch. Cuts may overlap.
+
+        Args:
+            one_way: drop only the packets from the first host of a pair to the second.
+        """
         table = f"bridge cut_{uuid.uuid4().hex}"
-        pairs = ", ".join(f"{a.address} . {b.address}, {b.address} . {a.address}" for a, b in links)
+        directions = [pair for link in links for pair in ([link] if one_way else [link, link[::-1]])]
+        pairs = ", ".join(f"{source.address} . {destination.address}" for source, destination in directions)
         chain = f"type filter hook forward priority 0; ip saddr . ip daddr {{ {pairs} }} drop;"
         nft = ("nsenter", f"--net={self._namespaces.switch}", "nft")
         subprocess.run([*nft, f"table {table} {{ chain forward {{ {chain} }}; }}"], check=True)

@@ -18,8 +18,8 @@ from scripts.trial import imitations
 from scripts.trial.__main__ import require_programs
 from scripts.trial.deployment import TrialError
 from scripts.trial.failover.events import EVENTS
-from scripts.trial.failover.site import Site
-from scripts.trial.hosts import Hosts
+from scripts.trial.failover.hosts import RebootingHosts
+from scripts.trial.failover.site import PLAIN, Site
 from swarmpy.errors import SwarmError
 from tests.support.backup_servers import s3_server
 
@@ -32,6 +32,8 @@ def main() -> None:
     names = parser.parse_args().events or list(EVENTS)
     if unknown := [name for name in names if name not in EVENTS]:
         parser.error(f"unknown event {unknown[0]!r}")
+    if "move-in" in names[1:]:
+        parser.error("move-in must be the first event")
     if os.geteuid() != 0:
         sys.exit("the trial needs root, for containers and network namespaces")
     require_programs()
@@ -46,16 +48,17 @@ def main() -> None:
 
 
 async def run(names: Sequence[str]) -> None:
-    async with Hosts() as hosts:
+    async with RebootingHosts() as hosts:
         (storage := hosts.root / "storage").mkdir()
         with s3_server(storage, hosts.storage) as bucket:
             site = Site(hosts, bucket, OUTPUT)
             try:
-                await site.set_up()
+                await site.set_up(PLAIN if names[0] == "move-in" else "compose.yaml")
                 start_s = time.time()
                 await site.deploy()
                 print(f"The first deploy took {time.time() - start_s:.0f} s, at a load of {os.getloadavg()[0]:.0f}.")
-                await site.sql("TABLE made_by_init_script")
+                if site.members > 1:
+                    await site.sql("TABLE made_by_init_script")
                 print(f"{'EVENT':20}{'TOOK':>7}{'PAUSE':>8}{'WRITES':>8}{'LOST':>6}{'LOAD':>6}", flush=True)
                 async with site.load():
                     await site.wait_until_healthy()
@@ -78,6 +81,7 @@ async def _run_event(site: Site, name: str) -> bool:
     except (TrialError, SwarmError, TimeoutError) as error:
         remark, has_passed = f"FAILED: {error}", False
         site.note(remark)
+    await site.wait_for_write(time.time())
     await site.wait_until_healthy()
     acknowledged = [write for write in site.operations() if not write.error]
     lost = {write.key for write in acknowledged} - site.in_no_backup - set(await site.sql("SELECT text FROM notes"))

@@ -13,6 +13,7 @@ import re
 import shutil
 import ssl
 import subprocess
+import tempfile
 from pathlib import Path
 from typing import Final
 
@@ -47,6 +48,20 @@ def build_all() -> None:
             _build(context, name, f"--target={target}")
     _build(CLUSTER, CLUSTER_IMAGE, f"--build-arg=POSTGRES_IMAGE={POSTGRES_IMAGE}")
     _build(NOTES, "notes")
+
+
+def build_version(version: str) -> str:
+    """Build the imitation of another version of PostgreSQL, such as 18.1, and the cluster on it. Return its name."""
+    name = f"docker.io/library/postgres:{version}"
+    if not _buildah("images", "--quiet", f"--filter=reference={name}"):
+        with tempfile.TemporaryDirectory() as directory:
+            programs = Path(directory, "programs")
+            options = (f"--prefix={programs}", "--relocate-prefix=/opt/postgresql", "--channel=conda-forge")
+            subprocess.run(["micromamba", "create", "--quiet", "--yes", *options, f"postgresql={version}"], check=True)
+            arguments = (f"--build-arg=MAJOR={version.partition('.')[0]}", f"--build-arg=VERSION={version}")
+            _build(programs, name, f"--file={Path(__file__).with_name('other-version.Dockerfile')}", *arguments)
+    _build(CLUSTER, f"postgres-cluster:{version}", f"--build-arg=POSTGRES_IMAGE=postgres:{version}")
+    return f"postgres:{version}"
 
 
 def write_archive(image: str, path: Path) -> None:
