@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import os
 import re
 import secrets
@@ -16,7 +17,7 @@ from typing import Final
 
 from scripts.cluster import Node, until
 from scripts.trial import imitations
-from scripts.trial.deployment import TrialError
+from scripts.trial.deployment import CommandError, TrialError
 from scripts.trial.failover.site import DB, RECOVERY_TIMEOUT_S, Site
 from swarmpy.model.states import TaskState
 
@@ -165,7 +166,8 @@ async def upgrade_major(site: Site) -> str:
     site.set_variable("POSTGRES_IMAGE", await asyncio.to_thread(imitations.build_version, _NEXT_MAJOR))
     (before, *_) = await site.sql("SHOW server_version")
     await site.cli("service", "scale", "notes_web=0")
-    await site.deploy("--detach", "db", POSTGRES_UPDATE_PARALLELISM="0")
+    with contextlib.suppress(CommandError):  # the members cannot read their data; the checks below find other failures
+        await site.deploy("db", POSTGRES_UPDATE_PARALLELISM="0")
     await site.cli("volume", "restore", "--yes", DB)
     await site.deploy()
     return await _check_version(site, before, _NEXT_MAJOR)
