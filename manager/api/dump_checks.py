@@ -92,16 +92,22 @@ def _check(view: StoreView, service: Service, backup: RestoredBackup) -> None:
     if good is None or not has_new_image_for_data(good.spec, service.spec):  # for example, after a rollback
         return
     first, stack = new[-1].number, service.stack
-    deploys = (deploy for deploy in stack_deploys(view, stack) if _has_written(deploy, service.name, first))
+    deploys = [deploy for deploy in stack_deploys(view, stack) if _has_written(deploy, service.name, first)]
     runs = [deploy.run for deploy in deploys if deploy.run]
     saved = (entry for run in runs if run.restore_point for entry in run.restore_point.services)
     users = DataUsers(view, saved)
     is_old_up = any(
         task.may_be_serving and task.spec_version < first for task in view.find(TASKS, "service_id", service.id)
     )
-    was_complete = any(backup.point.id in run.complete_dumps for run in runs)
-    if was_complete and not (is_old_up and users.has_running_client(service)):
-        return
+    if not (is_old_up and users.has_running_client(service)):
+        if any(backup.point.id in run.complete_dumps for run in runs):
+            return
+        if (own_dump := _complete_dump(service, deploys)) is not None:
+            raise precondition(
+                f"backup {backup.point.short_id} was not made by the deploy of the new image of {service.name}. To "
+                f"load that deploy's dump, which has all writes, run `swarmpy volume restore --backup "
+                f"{own_dump.point.short_id} {own_dump.volume}`"
+            )
     clients = ", ".join(client.name for client in users.clients(service)[:_MAX_NAMES])
     # The message advises deploying the earlier image, not a rollback: only a deploy ends the failed update, so that the
     # next attempt gets a new restore point.

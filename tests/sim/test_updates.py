@@ -531,6 +531,18 @@ async def test_a_new_database_gets_only_a_dump_that_was_made_without_writers(wor
 
 
 @scenario
+async def test_a_scheduled_dump_during_an_upgrade_leads_to_the_deploys_own(world):
+    app = await deployed(world, db(), wiki(1))
+    await stop_wiki(world)
+    await upgrade_database(app)
+    (own,) = world.target.points[DATA]
+    world.target.points[DATA].append(replace(own, id="scheduled", run="later", created_at=own.created_at + 1))
+    with pytest.raises(SwarmError, match=f"run `swarmpy volume restore --backup {own.short_id} {DATA}`"):
+        await planned_dump(world)
+    assert await planned_dump(world, backup=own.id) == own
+
+
+@scenario
 async def test_a_database_that_works_with_its_new_image_is_restored_as_usual(world):
     app = await deployed(world, db(), wiki(1))
     assert (await app.deploy(db(2), wiki(1))).result is SUCCEEDED
