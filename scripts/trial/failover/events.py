@@ -197,19 +197,8 @@ async def second_stack(site: Site) -> str:
 
 
 async def rotate_password(site: Site) -> None:
-    """Rotate the secret that both the database and the application use.
-
-    The application's before-update command fails until the primary has the new password, so the rotation is repeated.
-    """
-    password, before = secrets.token_hex(), await _member_ids(site)
-
-    async def are_replaced() -> bool:
-        members = await _member_ids(site)
-        return len(members) == site.members and not members & before
-
-    await site.cli("secret", "rotate", "--detach", "notes_db_password", "-", stdin=password)
-    await until(are_replaced, what="all members are replaced", deadline_s=RECOVERY_TIMEOUT_S)
-    await site.cli("secret", "rotate", "notes_db_password", "-", stdin=password)
+    """Rotate the secret that both the database and the application use."""
+    await site.cli("secret", "rotate", "notes_db_password", "-", stdin=secrets.token_hex())
 
 
 async def damage_standby(site: Site) -> None:
