@@ -323,19 +323,23 @@ async def test_client_cannot_write_outside_the_context(
     assert not list(project.parent.rglob("outside"))
 
 
-async def test_client_failure_amid_a_batch_is_reported(engine: Path, files: SessionFiles, project: Path) -> None:
+@pytest.mark.parametrize(("name", "message"), [("file00", "failed to fetch directory"), ("file99", "unreadable")])
+async def test_client_failure_amid_a_batch_is_reported(
+    engine: Path, files: SessionFiles, project: Path, name: str, message: str
+) -> None:
+    """gRPC may replace the client's error with its own if a request is still being written, as after the first file."""
     for number in range(100):
-        (project / "src" / str(number)).write_text("x")
+        (project / "src" / f"file{number:02}").write_text("x")
 
     def fail(path: Path) -> None:
-        if path.name == "0":
+        if path.name == name:
             raise PermissionError("unreadable")
 
     files.before_data = fail
     async with grpc_channel(engine) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as refused:
             await build(channel, {})
-    assert "unreadable" in (refused.value.details() or "")
+    assert message in (refused.value.details() or "")
 
 
 async def test_builds_share_directories_through_a_separate_session(
