@@ -10,7 +10,7 @@ from tests.e2e.test_docs_commands import PAGES
 from tests.e2e.test_guide import PAGES as GUIDE_PAGES
 from tests.support.pages import blocks, commands, pages
 
-NOT_RUN = 175
+NOT_RUN = 174
 """Commands that no test types. Each has its reason above it; another one needs a good one, too."""
 
 PAGE = """
