@@ -46,12 +46,12 @@ from swarmpy.worker.membership.identity_store import IdentityStore
 from swarmpy.worker.membership.metrics_endpoint import MetricsEndpoint
 from swarmpy.worker.membership.process_checks import ProcessChecks, read_processes, read_snapshot_problem
 from swarmpy.worker.network.peers.contacts import ContactedPeers
+from swarmpy.worker.network.peers.detector import IDLE_PER_ROUND
 from swarmpy.worker.network.peers.echo import EchoResponder, measure_mtu
 from swarmpy.worker.network.peers.faults import PeerFaultFinder
 from swarmpy.worker.network.peers.monitor import PeerMonitor
 from swarmpy.worker.network.peers.overlay import OverlayMonitor
 from swarmpy.worker.network.peers.probes import PeerProber
-from swarmpy.worker.network.peers.traffic import PeerTraffic
 from swarmpy.worker.runtime import TaskRuntime, node_key
 from swarmpy.worker.session.edge import RouteUpdateForwarder
 from swarmpy.worker.session.endpoints import EndpointUpdateForwarder, PublishedPortForwarding
@@ -65,6 +65,7 @@ from swarmpy.worker.session.tunnels.runner import TunnelRunner
 from swarmpy.worker.volume.reservations import VolumeReservations
 
 if TYPE_CHECKING:
+    from swarmpy.worker.network.peers.traffic import PeerTraffic
     from swarmpy.worker.standalone.attachment_client import GrpcAttachmentClient
     from swarmpy.worker.volume.catalog import VolumeCatalog
 
@@ -110,7 +111,7 @@ class ClusterComponents:
             keys=keys,
         )
         publishing = None if runtime.networks is None else runtime.networks.publishing
-        self._traffic = PeerTraffic(node_key(node_env.state_dir))
+        self._traffic: PeerTraffic | None = None
         self._peers = self._make_peer_monitor()
         overlays = None if runtime.networks is None else runtime.networks.overlays
         self._overlays = OverlayMonitor(overlays, self._peers, clock, self._on_blocked_overlays)
@@ -177,8 +178,20 @@ class ClusterComponents:
     def _make_peer_monitor(self) -> PeerMonitor:
         node_id, source = self.credentials.identity.node_id, self._node_env.data_addr
         contacted = ContactedPeers(self._node_env.state_dir / "run" / "contacted-peers")
-        idle_among = self._traffic.idle_among
-        return PeerMonitor(node_id, source, PeerProber, idle_among, contacted, self._clock, self._on_unreachable_nodes)
+        return PeerMonitor(
+            node_id, source, PeerProber, self._idle_among, contacted, self._clock, self._on_unreachable_nodes
+        )
+
+    def _idle_among(self, peers: frozenset[str]) -> frozenset[str]:
+        if self._traffic is None and len(peers) > IDLE_PER_ROUND:
+            from swarmpy.worker.network.peers.traffic import PeerTraffic  # only larger swarms need it
+
+            self._traffic = PeerTraffic(node_key(self._node_env.state_dir))
+        return frozenset() if self._traffic is None else self._traffic.idle_among(peers)
+
+    def _stop_recording_traffic(self) -> None:
+        if self._traffic is not None:
+            self._traffic.close()
 
     def _connect_networks(self) -> None:
         """Connect the node's networks, which outlive a membership, to this one's routes and peers."""
@@ -266,7 +279,8 @@ class ClusterComponents:
         self.runner.follow_down_tasks(self.endpoints.set_down_tasks)
         self.runner.contact.follow_revision(self.endpoints.known_revision)
         self.runner.drain(0, ())  # reset the applied endpoints revision, which may be from a previous cluster
-        with self._runtime.use_name_server(self._name_server), contextlib.closing(self._traffic):
+        with self._runtime.use_name_server(self._name_server), contextlib.ExitStack() as cleanup:
+            cleanup.callback(self._stop_recording_traffic)
             async with (
                 metrics.serve(self._node_env.metrics_address),
                 self._runtime.serve_images(lambda: self.credentials.identity) as self.describer.image_port,
