@@ -17,7 +17,7 @@ from swarmpy.backup.restic.bucket import check_bucket_exists
 from swarmpy.backup.restic.files import BackupReader
 from swarmpy.backup.restic.lock import RepositoryLock
 from swarmpy.backup.restic.repository import Repository, Write, open_repository
-from swarmpy.errors import Code, SwarmError
+from swarmpy.errors import Code
 from swarmpy.manager.backups.images import HeldImage, save_images
 from swarmpy.model.spec.backup_policy import BackupPolicy
 from swarmpy.model.storage.backup import BackupPoint, BackupSource, SavedBackup
@@ -196,10 +196,7 @@ class ResticCalls:
 
     async def create_empty(self, node_id: str, volume: str, labels: Mapping[str, str]) -> None:
         async with self._connect(node_id) as node:
-            try:
-                await node.volumes.remove(volume, force=True)
-            except SwarmError as error:  # retryable, since the container that loaded a dump is still being removed
-                raise SwarmError(Code.UNAVAILABLE, error.message) from error
+            await node.volumes.remove(volume, force=True)
             await node.volumes.create(volume, labels=labels)
 
     async def restore_files(self, node_id: str, repository: RepositoryAccess, point: BackupPoint, volume: str) -> None:

@@ -28,9 +28,12 @@ from swarmpy.reasons import Reason
 from swarmpy.security.recovery_key import repository_access
 from swarmpy.util.clock import Clock
 from swarmpy.util.ids import RandomBytes, new_id
+from swarmpy.util.retry import retry
 
 LOADER_START_TIMEOUT_S: Final = 600.0
 """How long the task that loads a dump may take to become healthy, including the pull of its image."""
+CONTAINER_REMOVAL_TIMEOUT_S: Final = 120.0
+"""How long a node may take to remove a stopped loader's container, which keeps its staging volume in use until then."""
 DEPLOY_TIMEOUT_S: Final = 3600.0
 """How long the restore of a dump waits for its service to be deployed, which may include a build."""
 DEPLOY_POLL_INTERVAL_S: Final = 1.0
@@ -87,7 +90,13 @@ class BackupSource:
 
     async def _create_staging(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> str:
         staging = transfer.staging_name(volume)
-        await self._calls.create_empty(transfer.node_id, staging, staging_labels(backup.labels, transfer.id))
+        await retry(
+            partial(self._calls.create_empty, transfer.node_id, staging, staging_labels(backup.labels, transfer.id)),
+            self._clock,
+            when=lambda error: error.code is Code.FAILED_PRECONDITION,
+            delay_s=POLL_INTERVAL_S,
+            timeout_s=CONTAINER_REMOVAL_TIMEOUT_S,
+        )
         return staging
 
     async def _load_dump(self, transfer: VolumeTransfer, volume: str, backup: RestoredBackup) -> None:

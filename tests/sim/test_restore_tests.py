@@ -113,6 +113,23 @@ async def test_a_failure_is_an_issue_until_a_test_passes_or_tests_are_turned_off
         passed_at = world.test and world.test.passed_at
 
 
+@scenario
+async def test_the_second_try_waits_until_the_first_ones_container_is_removed(world, monkeypatch):
+    await world.prove()
+    create_empty, clock, asked_at = world.target.create_empty, world.cluster.clock, []
+
+    async def create_once_unused(node_id, volume, labels):
+        asked_at.append(clock.now())
+        if len(asked_at) > 1 and clock.now() < asked_at[1] + 3:
+            raise precondition(f"volume {volume} is in use by a container")
+        await create_empty(node_id, volume, labels)
+
+    monkeypatch.setattr(world.target, "create_empty", create_once_unused)
+    world.target.refusals["check files"] = DAMAGED
+    await world.verify()
+    assert "invalid page" in world.test.error and len(asked_at) > 2
+
+
 @pytest.mark.parametrize("resource", ["memory_bytes", "disk_used_bytes"])
 @scenario
 async def test_a_node_without_capacity_gets_no_test_and_no_issue(world, resource):
