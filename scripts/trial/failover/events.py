@@ -301,7 +301,7 @@ async def benchmark(site: Site) -> str:
         rates[task] += map(int, re.findall(r"tps = (\d+)", await pgbench(task, "--client=4", "--time=5")))
     await pgbench(tasks[0], "--initialize", "--init-steps=d")
     await site.cli("stack", "rm", "plain")
-    cluster, plain = map(statistics.median, rates.values())
+    cluster, plain = (statistics.median(samples) for samples in rates.values())
     return f"{memory[:3]} MiB against {memory[3]}; {cluster} transactions a second against {plain}"
 
 

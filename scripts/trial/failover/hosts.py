@@ -44,7 +44,7 @@ class RebootingHosts(Hosts):
         await node.close()
         node.terminate()
         await asyncio.to_thread(node.wait_stopped)
-        await asyncio.to_thread(subprocess.run, ["sync", "--file-system", node.state_dir], check=True)
+        await asyncio.to_thread(subprocess.check_call, ("sync", "--file-system", str(node.state_dir)))
         await self.power_off(node)
 
     def _order(self, node: Node) -> Path:
